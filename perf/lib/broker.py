@@ -4,8 +4,9 @@ import json
 import os
 import re
 import socket
+from typing import Any
 
-from .children import HOST, Child, Failed
+from .children import HOST, Child, Failed, answers
 
 # Far above what a run keeps, so that the limits play no part. Queues that nobody reads are bounded when declared.
 LIMITS = {
@@ -29,18 +30,33 @@ def environment(**settings):
     return kept | settings
 
 
+def local_settings(data_dir: object, port: int = 0) -> dict[str, str]:
+    """What every measured broker has. With port 0 it picks a free one."""
+    # The broker logs next to nothing after its start.
+    return {"PORT": str(port), "QUEEN_BIND_ADDR": HOST, "QUEEN_DATA_DIR": str(data_dir), "LOG_LEVEL": "info"}
+
+
+def kafka_settings(port: int) -> dict[str, str]:
+    address = f"{HOST}:{port}"
+    return {"QUEEN_KAFKA": "true", "QUEEN_KAFKA_ADDR": address, "QUEEN_KAFKA_ADVERTISED_ADDR": address}
+
+
+def launch(name: str, binary: object, settings: dict[str, str], cpu: "int | str | None" = None) -> Any:
+    """Starts a broker, and returns its `Child` once it listens, for Kafka too. `cpu` confines all its threads."""
+    broker = listening(Child(name, [binary], environment(**settings), cpu))
+    if settings.get("QUEEN_KAFKA") == "true":
+        try:
+            broker.wait_until(lambda: answers(int(settings["QUEEN_KAFKA_ADDR"].rpartition(":")[2])))
+        except BaseException:
+            broker.stop()
+            raise
+    return broker
+
+
 def start_broker(binary, data_dir, data_cpus, store=None, spin_us=None):
     """Starts the broker on a free port, with a data shard on each of these cores. `store` has PostgreSQL's settings."""
-    settings = {
-        "PORT": "0",
-        "QUEEN_BIND_ADDR": HOST,
-        "QUEEN_DATA_DIR": str(data_dir),
-        "QUEEN_DATA_CPUS": str(data_cpus),
-        "QUEEN_SPIN_US": "" if data_cpus == "" else str(spin_us or 0),
-        # The broker logs next to nothing after its start.
-        "LOG_LEVEL": "info",
-    }
-    return listening(Child("the broker", [binary], environment(**LIMITS, **settings, **(store or {}))))
+    shards = {"QUEEN_DATA_CPUS": str(data_cpus), "QUEEN_SPIN_US": "" if data_cpus == "" else str(spin_us or 0)}
+    return launch("the broker", binary, LIMITS | local_settings(data_dir) | shards | (store or {}))
 
 
 def start_floor(binary, *arguments):

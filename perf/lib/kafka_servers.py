@@ -11,7 +11,7 @@ import time
 import urllib.request
 
 from .apache_kafka import VERSION, ApacheKafka
-from .broker import environment, listening
+from .broker import environment, kafka_settings, launch, local_settings
 from .children import HOST, TICKS_PER_S, Child, Failed, answers, free_port
 from .disk import DISK
 from .peers import Postgres
@@ -181,13 +181,8 @@ class Queen(Server):
         self.port = free_port()
         self.directory = running.enter_context(tempfile.TemporaryDirectory())
         self.settings = {
-            "PORT": str(free_port()),
-            "QUEEN_BIND_ADDR": HOST,
-            "QUEEN_DATA_DIR": self.directory,
-            "QUEEN_KAFKA": "true",
-            "QUEEN_KAFKA_ADDR": self.address,
-            "QUEEN_KAFKA_ADVERTISED_ADDR": self.address,
-            "LOG_LEVEL": "info",
+            **local_settings(self.directory, free_port()),
+            **kafka_settings(self.port),
             **VARIANT_SETTINGS.get(name.partition("-")[0], {}),
         }
         if name in CACHED:
@@ -201,8 +196,7 @@ class Queen(Server):
         running.callback(lambda: self.child.stop())
 
     def _start(self):
-        self.child = listening(Child(self.name, [self.binary], environment(**self.settings)))
-        self.child.wait_until(lambda: answers(self.port))
+        self.child = launch(self.name, self.binary, self.settings)
 
     def store_thread_s(self):
         for thread in pathlib.Path(f"/proc/{self.child.pid}/task").iterdir():
@@ -240,7 +234,7 @@ class Facade(Queen):
         if self.facade:
             self.facade.stop()
         of_broker = {name: value for name, value in self.settings.items() if not name.startswith("QUEEN_KAFKA")}
-        self.child = listening(Child(f"the broker of {self.name}", [self.binary], environment(**of_broker)))
+        self.child = launch(f"the broker of {self.name}", self.binary, of_broker)
         settings = {name: self.settings[name] for name in ("QUEEN_KAFKA_ADDR", "QUEEN_KAFKA_ADVERTISED_ADDR", "LOG_LEVEL")}
         settings["QUEEN_URL"] = f"http://{HOST}:{self.child.port}"
         self.facade = Child(self.name, [pathlib.Path(self.binary).with_name("queen-kafka")], environment(**settings))

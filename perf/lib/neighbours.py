@@ -15,6 +15,7 @@ import threading
 import time
 from collections.abc import Iterator
 
+from .broker import kafka_settings
 from .children import HOST, Failed
 
 NEIGHBOURS = ("producer", "reader")
@@ -44,8 +45,7 @@ class Neighbour:
 
     def settings(self) -> dict[str, str]:
         """What the broker needs for it."""
-        settings = {"QUEEN_KAFKA": "true", "QUEEN_KAFKA_ADDR": self.address}
-        settings |= {"QUEEN_KAFKA_ADVERTISED_ADDR": self.address, "QUEEN_KAFKA_DEFAULT_PARTITIONS": "1"}
+        settings = kafka_settings(self.port) | {"QUEEN_KAFKA_DEFAULT_PARTITIONS": "1"}
         return settings | ({"QUEEN_LOG_CACHE_BYTES": str(CACHE_BYTES)} if self.kind == "reader" else {})
 
     def running(self) -> contextlib.AbstractContextManager[None]:

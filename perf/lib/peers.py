@@ -35,7 +35,7 @@ class Peers:
 
     def __init__(self, wanted, engine=None):
         """Installs the wanted peers if they are missing. `engine` is the path of a built queen-engine."""
-        self.engine = engine
+        self.engine = engine and os.path.abspath(engine)
         self.nats = None
         self.rembus = None
         self.postgres = None
@@ -187,10 +187,11 @@ def postgres_user():
 
 
 class Postgres:
-    """A private PostgreSQL cluster. It listens only on a socket in its own directory, syncs each commit, and is deleted
-    at the end."""
+    """A private PostgreSQL cluster. It listens on a socket in its own directory, syncs each commit, and is deleted at the
+    end. With `port` it also listens on loopback. With `primary`, which is a URL, it is a standby of that server."""
 
-    def __init__(self):
+    def __init__(self, *settings, port=None, primary=None):
+        self.port = port or 5432
         self.user = postgres_user()
         self.databases = 0
         programs = postgres_programs()
@@ -200,25 +201,34 @@ class Postgres:
             undo.callback(shutil.rmtree, self.scratch, ignore_errors=True)
             data, self.sockets = self.scratch / "data", self.scratch / "sockets"
             for directory in (data, self.sockets):
-                directory.mkdir()
+                directory.mkdir(0o700 if directory == data else 0o755)
                 if self.user:
                     shutil.chown(directory, self.user)
             self.scratch.chmod(0o755)
-            initdb = [programs / "initdb", "-D", data, "-U", "postgres", "-A", "trust"]
-            initdb += ["-E", "UTF8", "--no-locale", "--no-sync"]
-            made = subprocess.run(initdb, capture_output=True, text=True, cwd="/", **as_user(self.user))
+            if primary:
+                create = [programs / "pg_basebackup", "-d", primary, "-R", "--checkpoint=fast"]
+            else:
+                create = [programs / "initdb", "-U", "postgres", "-A", "trust", "-E", "UTF8", "--no-locale"]
+            made = subprocess.run([*create, "-D", data, "--no-sync"], capture_output=True, text=True, cwd="/", **as_user(self.user))
             if made.returncode != 0:
-                raise Failed(f"initdb failed:\n{made.stdout}{made.stderr}")
-            command = [programs / "postgres", "-D", data, "-c", "listen_addresses=", "-c", "max_connections=300"]
-            command += ["-c", f"unix_socket_directories={self.sockets}"]
-            self.server = Child("PostgreSQL", command, user=self.user)
-            undo.callback(self.server.stop, signal.SIGINT)
-            self.server.wait_until(lambda: "ready to accept connections" in self.server.output_text())
+                raise Failed(f"{create[0].name} failed:\n{made.stdout}{made.stderr}")
+            own = [f"listen_addresses={HOST if port else ''}", f"port={self.port}", "max_connections=300"]
+            own.append(f"unix_socket_directories={self.sockets}")
+            self.command = [programs / "postgres", "-D", data, *(f"--{setting}" for setting in (*own, *settings))]
+            self.undo = undo
+            self.start()
             self.undo = undo.pop_all()
+
+    def start(self) -> None:
+        """Starts the server, also after it has exited."""
+        self.server = Child("PostgreSQL", self.command, user=self.user)
+        # Its data is deleted next, so it needs no checkpoint.
+        self.undo.callback(self.server.stop, signal.SIGQUIT)
+        self.server.wait_until(lambda: "ready to accept" in self.server.output_text())
 
     def settings(self, database):
         """The settings that make a broker use this database."""
-        return {"PG_HOST": str(self.sockets), "PG_PORT": "5432", "PG_USER": "postgres", "PG_DATABASE": database}
+        return {"PG_HOST": str(self.sockets), "PG_PORT": str(self.port), "PG_USER": "postgres", "PG_DATABASE": database}
 
     @contextlib.contextmanager
     def database(self):
@@ -238,7 +248,7 @@ class Postgres:
     def run(self, statement, database="postgres"):
         """Runs one statement with psql and returns its output."""
         command = ["psql", "-h", self.sockets, "-U", "postgres", "-d", database, "-qXAt", "-v", "ON_ERROR_STOP=1"]
-        command += ["-c", statement]
+        command += ["-p", self.port, "-c", statement]
         ran = subprocess.run([str(word) for word in command], capture_output=True, text=True, cwd="/")
         if ran.returncode != 0:
             raise Failed(f"{statement}: {ran.stderr.strip()}")

@@ -29,10 +29,8 @@ from .link import TIMEOUT_S, Link
 # These modules have no types.
 ApacheKafka: Callable[..., Any] = apache_kafka.ApacheKafka
 Child: Callable[..., Any] = children.Child
-answers: Callable[[int], bool] = children.answers
 environment: Callable[..., dict[str, str]] = broker.environment
 free_port: Callable[[], int] = children.free_port
-listening: Callable[[Any], Any] = broker.listening
 process_cpu_s: Callable[[int], float] = kafka_servers.process_cpu_s
 ready: Callable[..., Any] = peers.ready
 
@@ -131,13 +129,8 @@ class Queen(Server):
         self.target = ("--target", f"http://{HOST}:{self.port}")
         self.settings = {
             **broker.LIMITS,
-            "PORT": str(self.port),
-            "QUEEN_BIND_ADDR": HOST,
-            "QUEEN_DATA_DIR": str(self.scratch / "data"),
-            "QUEEN_KAFKA": "true",
-            "QUEEN_KAFKA_ADDR": f"{HOST}:{self.kafka_port}",
-            "QUEEN_KAFKA_ADVERTISED_ADDR": f"{HOST}:{self.kafka_port}",
-            "LOG_LEVEL": "info",
+            **broker.local_settings(self.scratch / "data", self.port),
+            **broker.kafka_settings(self.kafka_port),
             **needs.settings,
         }
         if postgres:
@@ -167,14 +160,13 @@ class Queen(Server):
         self.settings |= member(0)
 
     def start_peer(self) -> None:
-        self.peer = listening(Child("the peer", [self.program], environment(**self._peer_settings)))
+        self.peer = broker.launch("the peer", self.program, self._peer_settings)
         self.running.callback(self.peer.stop, signal.SIGKILL)
         self.peer.wait_until(lambda: "members: q0, q1" in self.peer.output_text())
 
     def _start(self) -> None:
-        self.child = listening(Child("the broker", [self.program], environment(**self.settings), self.cpu))
+        self.child = broker.launch("the broker", self.program, self.settings, self.cpu)
         self.running.callback(self.child.stop, signal.SIGKILL)
-        self.child.wait_until(lambda: answers(self.kafka_port))
         self.client = self.link()
         if self.has_tls:
             self.client.start_tls(self.tls)

@@ -12,7 +12,7 @@ import signal
 from collections.abc import Sequence
 from typing import Any
 
-from ..broker import environment
+from ..broker import environment, local_settings
 from ..children import HOST, Child, Failed
 from ..secured import reserved_port
 from .row import Bench
@@ -27,16 +27,13 @@ class Broker:
         self._bench, self.name = bench, f"queen-{number}"
         self.port, self.mesh_port, self.kafka_port = (reserved_port(bench.running) for _ in range(3))
         self.settings = {
-            "PORT": str(self.port),
-            "QUEEN_BIND_ADDR": HOST,
-            "QUEEN_DATA_DIR": str(bench.directory / str(self.port)),
+            **local_settings(bench.directory / str(self.port), self.port),
             "QUEEN_SERVER_ID": self.name,
             "QUEEN_MESH_PORT": str(self.mesh_port),
             "QUEEN_MESH_BIND_ADDR": HOST,
             "QUEEN_SYNC_SECRET": SECRET,
             # The brokers share their cores.
             "QUEEN_SPIN_US": "0",
-            "LOG_LEVEL": "info",
             **({"QUEEN_KAFKA_NODE_ID": str(number)} if "DATABASE_URL" in settings else {}),
             **settings,
         }
