@@ -141,10 +141,9 @@ def family_cpu_s(parent: int) -> float:
 def compared_p99(bench: Bench, sides: dict[str, Callable[[], float]], ratio_max: float) -> Iterator[Measured]:
     """Measures two sides in turns. The ratio is that of the second to the first."""
     rounds = [[measure() for measure in sides.values()] for _ in range(bench.rounds)]
-    for at, name in enumerate(sides):
-        yield Measured(f"p99 of a small push {name}", statistics.median(pair[at] for pair in rounds), "ms")
-    ratios = [second / first for first, second in rounds]
-    yield Measured("their ratio", statistics.median(ratios), "×", at_most=ratio_max, note=f"({min(ratios):.2f} to {max(ratios):.2f})")
+    for name, times_ms in zip(sides, zip(*rounds, strict=True), strict=True):
+        yield Measured(f"p99 of a small push {name}", statistics.median(times_ms), "ms", rounds=times_ms)
+    yield Measured.ratio("the second over the first", [second / first for first, second in rounds], at_most=ratio_max)
 
 
 def three_brokers(bench: Bench, bucket: Seaweed) -> Iterator[Measured]:

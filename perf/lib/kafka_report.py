@@ -124,7 +124,9 @@ def storage_goals(rows):
         if goal.server in servers:
             ours = column(servers[goal.server], goal.figure)
             ratio = Ratio.of(ours, column(servers.get(goal.over, []), goal.figure) if goal.over else [1] * len(ours))
-            measured = verdict(ratio, goal.is_reached(ratio.median)) if ratio else "not measured"
+            # A figure by itself is not level with anything.
+            text = str(ratio) if goal.over else str(ratio).replace(", level", "")
+            measured = verdict(text, goal.is_reached(ratio.median)) if ratio else "not measured"
             yield [goal.server, goal.row, HEADINGS[goal.figure], str(goal), measured]
 
 

@@ -23,11 +23,22 @@ class Ratio:
         pairs = [(our, their) for our, their in zip(ours, theirs) if our is not None and their]
         if not pairs:
             return None
-        ratios = [our / their for our, their in pairs]
+        return cls.among([our / their for our, their in pairs])
+
+    @classmethod
+    def among(cls, ratios: "list[float]") -> "Ratio":
         return cls(statistics.median(ratios), min(ratios), max(ratios))
 
+    @property
+    def is_level(self) -> bool:
+        """Whether the range includes 1, so that the rounds do not tell the sides apart."""
+        return self.smallest <= 1 <= self.largest
+
+    def range_text(self, digits: int = 2) -> str:
+        return f"({self.smallest:.{digits}f} to {self.largest:.{digits}f}{', level' if self.is_level else ''})"
+
     def __str__(self):
-        return f"{self.median:.2f} ({self.smallest:.2f} to {self.largest:.2f})"
+        return f"{self.median:.2f} {self.range_text()}"
 
 
 def median(values):

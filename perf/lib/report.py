@@ -230,11 +230,13 @@ def limit_figures(row):
     def show(value):
         return f"{value:.{digits}f}" if row["beside"] else figure(row["metric"], value)
 
+    def range_text(found):
+        if row["beside"]:
+            return Ratio(found["value"], found["min"], found["max"]).range_text(digits)
+        return f"({show(found['min'])} to {show(found['max'])})"
+
     results = [row, row["again"]] if "again" in row else [row]
-    texts = [
-        f"{show(found['value'])} ({show(found['min'])} to {show(found['max'])})" if "value" in found else "—"
-        for found in results
-    ]
+    texts = [f"{show(found['value'])} {range_text(found)}" if "value" in found else "—" for found in results]
     return [*texts, show(row["at_most"])]
 
 
@@ -255,7 +257,7 @@ def contest_section(contest):
     for side, found in contest["ratios"].items():
         cells = [str(Ratio(*found[metric].values())) if metric in found else "—" for metric in columns]
         # The inverse of the ratio of times per message is the ratio of rates.
-        rate = f"{1 / found['interval_us']['median']:.2f}" if "interval_us" in found else "—"
+        rate = str(Ratio.among([1 / value for value in found["interval_us"].values()])) if "interval_us" in found else "—"
         lines.append(f"| *ours over {side}* | {rate} | " + " | ".join(cells) + " |")
     if contest["plot"]:
         lines += ["", f"![{contest['title']}]({contest['plot']})"]

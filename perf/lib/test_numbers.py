@@ -21,7 +21,8 @@ class Ratios(unittest.TestCase):
         self.assertIsNone(Ratio.of([1], [0]))
 
     def test_a_ratio_is_printed_with_its_spread(self):
-        self.assertEqual(str(Ratio(0.5, 0.25, 1)), "0.50 (0.25 to 1.00)")
+        self.assertEqual(str(Ratio(0.5, 0.25, 1)), "0.50 (0.25 to 1.00, level)")
+        self.assertEqual(str(Ratio(0.5, 0.25, 0.99)), "0.50 (0.25 to 0.99)")
 
 
 class Medians(unittest.TestCase):

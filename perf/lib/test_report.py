@@ -108,7 +108,7 @@ class Report(unittest.TestCase):
         self.json = json.loads(next(output.glob("compare-*.json")).read_text())
 
     def test_it_lists_limits_with_their_verdicts(self):
-        self.assertIn("| asking, 2 pairs | redis | pinned | median | 0.80 (0.50 to 1.00) | 1.00 | held |", self.text)
+        self.assertIn("| asking, 2 pairs | redis | pinned | median | 0.80 (0.50 to 1.00, level) | 1.00 | held |", self.text)
         self.assertIn("| 0.80 (0.80 to 0.80) | 0.50 | **not held** |", self.text)
 
     def test_it_lists_the_findings_of_the_checks(self):

@@ -7,7 +7,11 @@ import dataclasses
 import pathlib
 from collections.abc import Callable, Iterator, Sequence
 
+from ..numbers import Ratio
 from ..page.figures import number
+
+# The unit of a ratio.
+TIMES = "×"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -40,6 +44,11 @@ class Measured:
     # What the value is the median of.
     rounds: Sequence[float] = ()
     note: str = ""
+
+    @classmethod
+    def ratio(cls, name: str, rounds: list[float], at_most: float | None = None, at_least: float | None = None) -> Measured:
+        ratio = Ratio.among(rounds)
+        return cls(name, ratio.median, TIMES, at_most, at_least, rounds=rounds, note=ratio.range_text() if len(rounds) > 1 else "")
 
     @property
     def is_missed(self) -> bool:

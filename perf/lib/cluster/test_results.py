@@ -51,6 +51,14 @@ class Table(unittest.TestCase):
         self.assertIn("| A broker hangs |  | 4.0 |  | over 150 (11) |  |  | 60 |", page)
         self.assertIn("3 missing", page)
 
+    def test_the_readme_gets_the_outages_after_a_kill(self):
+        found = {
+            "events/kill/queen": result(Measured("ephemeral", 3), Measured("Kafka", 4)),
+            "events/kill/kafka": result(Measured("Kafka", 9)),
+            "events/kill/nats": result(Measured("JetStream", 5), Measured("NATS", 0)),
+        }
+        self.assertEqual(list(events.readme_rows(found).values()), [["4.0 s", "Kafka: 9.0 s"], ["3.0 s", "NATS: 0.0 s"]])
+
     def test_only_its_own_section_changes(self):
         page = events.page(sample(), PAGE)
         self.assertEqual(page.replace(events.section(sample()), ""), PAGE)

@@ -24,7 +24,7 @@ class Panel:
     scale_end: float = 0
 
 
-def bar_chart(title: str, panels: Sequence[Panel]) -> str:
+def bar_chart(title: str, panels: Sequence[Panel], note: str = "") -> str:
     """Panels side by side, which all have the same servers. A bar is the median, and its line spans the rounds."""
     servers = list(panels[0].bars)
     left = MARGIN + CHARACTER_WIDTH * max(map(len, servers))
@@ -34,6 +34,7 @@ def bar_chart(title: str, panels: Sequence[Panel]) -> str:
     shapes = [
         f'<rect x=".5" y=".5" width="{WIDTH - 1}" height="{height - 1}" rx="6" fill="#fff" stroke="#d1d9e0"/>',
         text(MARGIN, 26, title, 'font-size="15" font-weight="bold"'),
+        *([text(MARGIN, 44, note, f'fill="{FAINT}"')] if note else []),
         *(text(MARGIN, middle(row), server) for row, server in enumerate(servers)),
     ]
     for index, panel in enumerate(panels):

@@ -8,6 +8,7 @@ from ..cluster.record import Result
 from ..cluster.row import Measured
 from ..cluster.systems import DURABLE, EPHEMERAL, JETSTREAM, KAFKA, NATS, REMBUS, SHORT_TIMEOUTS, TUNED
 from ..cluster.tables.events import ABSENCE, EVENTS, FAULTY, ROWS, Event
+from . import readme
 from .figures import table
 from .render import unindented
 
@@ -32,6 +33,17 @@ def page(results: Mapping[str, Result], old: str) -> str:
         raise Failed(f"results are missing, so no table is written; run: perf/cluster --only {','.join(lacking)}")
     introduction, *sections = re.split(r"(?m)^(?=## )", old)
     return "".join([introduction, section(results), *(text for text in sections if not text.startswith(HEADING))])
+
+
+def readme_rows(results: Mapping[str, Result]) -> readme.Rows:
+    def outage(system: str, name: str) -> str:
+        (figure,) = (figure for figure in results[f"events/kill/{system}"].figures if figure.name == name)
+        return f"{seconds(figure)} s"
+
+    return {
+        readme.KAFKA_OUTAGE: [outage("queen", KAFKA), f"Kafka: {outage('kafka', KAFKA)}"],
+        readme.EPHEMERAL_OUTAGE: [outage("queen", EPHEMERAL), f"NATS: {outage('nats', NATS)}"],
+    }
 
 
 def section(results: Mapping[str, Result]) -> str:

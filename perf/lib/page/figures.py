@@ -4,6 +4,8 @@ import dataclasses
 import statistics
 from collections.abc import Callable, Iterable, Sequence
 
+from ..numbers import Ratio
+
 # Writes a value with its unit.
 Unit = Callable[[float], str]
 
@@ -18,9 +20,9 @@ class Figure:
     def median(self) -> float:
         return statistics.median(self.rounds)
 
-    def over(self, other: "Figure") -> "Figure":
+    def over(self, other: "Figure") -> Ratio:
         """The ratio within each round."""
-        return Figure([ours / theirs for ours, theirs in zip(self.rounds, other.rounds)])
+        return Ratio.among([ours / theirs for ours, theirs in zip(self.rounds, other.rounds, strict=True)])
 
     def text(self, unit: Unit) -> str:
         """The median, with half the range of the rounds. A wide range is lopsided, so it is written out."""
@@ -60,8 +62,15 @@ def megabytes(size_mb: float) -> str:
     return f"{number(size_mb)} MB"
 
 
-def factor(ratio: Figure) -> str:
-    return f"{ratio.median:.2f} ({min(ratio.rounds):.2f} to {max(ratio.rounds):.2f}) times"
+def times(ratio: Ratio) -> str:
+    """A ratio in a table."""
+    return "level" if ratio.is_level else f"{ratio.median:.2f} ×"
+
+
+def factor(ratio: Ratio) -> str:
+    """A ratio in a sentence, between "is" and "that of"."""
+    spread = f"{ratio.smallest:.2f} to {ratio.largest:.2f}"
+    return f"level ({spread} times) with" if ratio.is_level else f"{ratio.median:.2f} ({spread}) times"
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:

@@ -77,7 +77,8 @@ def check_setup(directory: pathlib.Path, parts: Iterable[str], setup: Setup) -> 
 def load(directory: pathlib.Path, parts: Collection[str] = tuple(PARTS)) -> Results:
     """The results of these parts. Fails if one is missing, or their setups differ."""
     if missing := [part for part in parts if not path(directory, part).exists()]:
-        raise Failed(f"{directory} lacks results, so no page is written; measure them with --only {','.join(missing)}")
+        advice = f"measure them with --only {','.join(missing)}" if len(parts) == len(PARTS) else "measure the section again"
+        raise Failed(f"{directory} lacks results, so no page is written; {advice}")
     setup, _ = read(directory, next(iter(parts)))
     check_setup(directory, parts, setup)
     return Results(setup, {part: read(directory, part)[1] for part in parts})

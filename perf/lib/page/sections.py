@@ -2,13 +2,15 @@
 
 import dataclasses
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from ..cluster import record
+from ..cluster.row import TIMES, Measured
 from ..cluster.tables.mesh import MESSAGE_BYTES, MOVED_MESSAGES
+from ..numbers import Ratio
 from .chart import Panel
-from .figures import Figure, Unit, factor, megabytes, micros, millis, number, seconds, size, table
+from .figures import Figure, Unit, factor, megabytes, micros, millis, number, seconds, size, table, times
 from .parts import FAST_PATHS
 from .results import Results
 
@@ -19,14 +21,16 @@ class Chart:
     name: str
     title: str
     panels: Sequence[Panel]
+    note: str = ""
 
 
 Blocks = Iterator["str | Chart"]
 
 RATE, CPU = "rate_per_s", "cpu_us"
 # The metrics of perf/compare that are not in microseconds.
-UNITS: dict[str, Unit] = {RATE: number, "peak_bytes": size, "bytes_each": size}
+UNITS: dict[str, Unit] = {RATE: number, "peak_bytes": size, "bytes_each": size, "commits_each": number}
 COLUMNS = {"per second": RATE, "median": "p50", "p99": "p99", "CPU for each": CPU}
+METRICS = tuple(COLUMNS.values())
 # The scripts' names of the sides, by the page's.
 NATS = {"Queen": "queen", "NATS": "nats"}
 REDIS = {"Queen": "queen", "Redis": "redis"}
@@ -43,11 +47,32 @@ def cell(results: Results, contest: str, side: str, metric: str) -> str:
     return results.contest(contest, side, metric).text(UNITS.get(metric, micros))
 
 
-def side_rows(results: Results, loads: Mapping[str, str], sides: Mapping[str, str]) -> Iterator[list[str]]:
-    """A row of `COLUMNS` for each side of each contest."""
+def ratio_cells(results: Results, contest: str, peer: str, metrics: Iterable[str]) -> list[str]:
+    return [times(results.contest(contest, "queen", metric).over(results.contest(contest, peer, metric))) for metric in metrics]
+
+
+def side_rows(results: Results, loads: Mapping[str, str], sides: Mapping[str, str], metrics: Sequence[str] = METRICS) -> Iterator[list[str]]:
+    """For each contest, a row for each side, and then one with Queen's ratios to each of the others."""
     for load, contest in loads.items():
         for name, side in sides.items():
-            yield [f"{load}: {name}", *(cell(results, contest, side, metric) for metric in COLUMNS.values())]
+            yield [f"{load}: {name}" if load else name, *(cell(results, contest, side, metric) for metric in metrics)]
+        ours, *others = sides
+        for name in others:
+            yield [f"*{ours} / {name}*", *ratio_cells(results, contest, sides[name], metrics)]
+
+
+def rate_and_cpu(results: Results, contest: str, peer: str) -> Iterator[str]:
+    """For each of the two: ours, the peer's, and the ratio."""
+    for metric in RATE, CPU:
+        yield from (cell(results, contest, side, metric) for side in ("queen", peer))
+        yield from ratio_cells(results, contest, peer, [metric])
+
+
+def origin(results: Results, flag: str) -> str:
+    """For a section that can be measured alone."""
+    setup = results.setup
+    command = f"perf/report {flag} --rounds {setup.rounds} --seconds {setup.seconds:g}"
+    return f"`{command}` measures this section, here with the\n`{setup.profile}` build of commit {setup.commit}, on {setup.machine}."
 
 
 def version(results: Results, part: str, peer: str) -> str:
@@ -73,7 +98,8 @@ def introduction(results: Results) -> Blocks:
 
     - **Compare within a table.** Its servers ran in turns, at normal priority. On another machine or day the figures differ.
     - **A figure is the median of the rounds.** Brackets and a chart's thin lines show their range, and ± half of it.
-      Treat a smaller difference as none. Ratios are taken within each round. Panels of different measures or loads have their own scales.
+      Treat a smaller difference as none. Panels of different measures or loads have their own scales.
+    - **Ratios are taken within each round.** If their range includes 1, the sides are reported as *level*: the run does not tell them apart.
     - **Servers and load share the machine,** and talk over loopback. *CPU* is the server's user and system time.
     - **Loads are closed loops** with messages of 256 bytes, unless stated otherwise. A closed loop is blind to stalls.
 
@@ -99,7 +125,7 @@ def beside_nats(results: Results) -> Blocks:
     metrics = {"median": "p50", "p99": "p99", "p99.9": "p999", "CPU per round trip": CPU}
     panels = [panel(title, "verbs-open", metric) for title, metric in metrics.items()]
     yield Chart("latency", "Request and reply at 5,000 per second (lower is better)", panels)
-    yield table(["open loop", *metrics], ([name, *(at.bars[name].text(micros) for at in panels)] for name in NATS))
+    yield table(["open loop", *metrics], side_rows(results, {"": "verbs-open"}, NATS, list(metrics.values())))
     loads = {"1 pair": "verbs-1", "8 pairs": "verbs-8", "64 pairs": "verbs-64"}
     panels = [panel(load, contest, RATE) for load, contest in loads.items()]
     yield Chart("round-trips", "Round trips per second at full load (higher is better)", panels)
@@ -118,13 +144,11 @@ def beside_redis(results: Results) -> Blocks:
 
 
 def fast_paths(results: Results) -> Blocks:
-    setup = results.setup
     yield f"""
     ## Clients, pipelines and spinning
 
     Messages have 128 bytes, and the peers are NATS {version(results, FAST_PATHS, "nats")} and Redis {version(results, FAST_PATHS, "redis")}.
-    `perf/report --fast-paths --rounds {setup.rounds} --seconds {setup.seconds:g}` measures this section, here with the
-    `{setup.profile}` build of commit {setup.commit}, on {setup.machine}.
+    {origin(results, "--fast-paths")}
 
     All calls share one client: `queen-client`, or else nats-py and async-nats. The caller and the worker share a core.
     """
@@ -135,19 +159,15 @@ def fast_paths(results: Results) -> Blocks:
     switches that on and off. The load is an open loop of 5,000 round trips per second over 8 pairs.
     """
     sides = {"Queen, spinning": "queen", "Queen, not spinning": "sleeping", "NATS": "nats"}
-    rows = ([name, *(cell(results, "verbs-spinning", side, of) for of in ("p50", "p99", CPU))] for name, side in sides.items())
-    yield table(["open loop", "median", "p99", "CPU per round trip"], rows)
+    yield table(["open loop", "median", "p99", "CPU per round trip"], side_rows(results, {"": "verbs-spinning"}, sides, ["p50", "p99", CPU]))
     yield "These senders do not wait for each response. Publications are counted once for each subscriber."
     streams = {
         "single pushes and pops in pipelines of 64, beside Redis": ("pipelines", "redis"),
         "Rembus publications to 1 subscriber, beside NATS": ("rembus-flood", "nats"),
         "to 10 subscribers": ("rembus-flood-10", "nats"),
     }
-    rows = (
-        [load, *(cell(results, contest, side, metric) for metric in (RATE, CPU) for side in ("queen", peer))]
-        for load, (contest, peer) in streams.items()
-    )
-    yield table(["", "per second, Queen", "peer", "CPU for each, Queen", "peer"], rows)
+    rows = ([load, *rate_and_cpu(results, contest, peer)] for load, (contest, peer) in streams.items())
+    yield table(["", "per second, Queen", "peer", "ratio", "CPU for each, Queen", "peer", "ratio"], rows)
 
 
 def neighbours(results: Results) -> Blocks:
@@ -155,6 +175,7 @@ def neighbours(results: Results) -> Blocks:
     rows = {row["title"]: row["sides"] for row in part["rows"]}
     shared = {title: sides for title, sides in rows.items() if "nats" in sides}
     first = next(iter(shared.values()))
+    priority = f"The probes ran {'with' if part['has_real_time'] else 'without'} real-time priority."
 
     def p99(side: Any, probe: str = "reply", when: str = "beside") -> Figure:
         return Figure([one[when][probe]["p99_ms"] for one in side["rounds"]])
@@ -166,9 +187,9 @@ def neighbours(results: Results) -> Blocks:
     yield f"""
     ## Beside a heavy neighbour
 
-    The p99 of two open loops, 1,000 requests and replies and 200 durable pushes a second, while another client or a job uses the
-    broker. It has SQLite, and all its threads are on one core. The loops ran {"with" if part["has_real_time"] else "without"}
-    real-time priority, and NATS before Queen. [Benchmarks](../perf/README.md#neighbours) has the limits.
+    The p99 of two open-loop *probes*, 1,000 requests and replies and 200 durable pushes a second, while another client or a job uses the
+    broker. It has SQLite, and all its threads are on one core. {priority}
+    NATS was measured before Queen. [Benchmarks](../perf/README.md#neighbours) has the limits.
     """
     bars = {
         name: {"no neighbour": p99(first[side], when="alone"), **{title: p99(of[side]) for title, of in shared.items()}}
@@ -176,7 +197,7 @@ def neighbours(results: Results) -> Blocks:
     }
     end = max(max(figure.rounds) for figures in bars.values() for figure in figures.values())
     panels = [Panel(name, millis, figures, end) for name, figures in bars.items()]
-    yield Chart("neighbours", "The p99 of request and reply beside a heavy neighbour (lower is better)", panels)
+    yield Chart("neighbours", "The p99 of request and reply beside a heavy neighbour (lower is better)", panels, priority)
     lines = ([title, *cells(of, "beside"), ", ".join(of["sqlite"]["misses"]) or "none"] for title, of in rows.items())
     head = ["neighbour", "push", "reply", "reply of NATS", "limits missed"]
     yield table(head, [["none", *cells(first, "alone"), ""], *lines])
@@ -199,8 +220,9 @@ def ephemeral(results: Results) -> Blocks:
     yield f"""
     - **A waiting pop** takes {cell(results, "parked", "queen", "bytes_each")}, with its connection, queue and group.
       After a push to each of 15,000, all have their response within {cell(results, "parked", "queen", "max")}.
-    - **Two data shards** take {own} the CPU of one for a round trip if each of 16 pairs keeps to a queue, and {random}
-      if each request picks one at random. No figure here shows many cores: [Sizing](operate/sizing.md) estimates them.
+    - **Two data shards:** the CPU time of a round trip is {own} that on one shard if each of 16 pairs keeps to a queue.
+      It is {random} that on one shard if each request picks a queue at random.
+      No figure here shows many cores: [Sizing](operate/sizing.md) estimates them.
     """
 
 
@@ -231,9 +253,71 @@ def durable(results: Results) -> Blocks:
     )
     many, eight = (results.contest("durable-many-across", side, RATE) for side in ("many", "eight"))
     yield f"""
-    A push writes a row for each partition. On PostgreSQL, pushes that spread their 100 messages over 100 of 100,000 partitions
-    reach {factor(many.over(eight))} the rate of those to one of 8.
+    A push writes a row for each partition. On PostgreSQL, the rate of pushes that spread their 100 messages over 100 of 100,000 partitions
+    is {factor(many.over(eight))} that of pushes to one of 8.
     """
+
+
+def workers(results: Results) -> Blocks:
+    yield f"""
+    ## Workers
+
+    {origin(results, "--section workers")}
+
+    64 workers take empty jobs of 128 bytes from one partition on SQLite, with a lease for each message. The peer is JetStream of NATS
+    {version(results, "workers", "nats")} with `sync_interval: always`. Queen also syncs each lease and ack before it responds, and JetStream does not.
+    """
+    loads = {"while 64 producers push": "workers", "from a backlog": "workers-backlog"}
+    yield table(["jobs", "per second", "CPU for each"], side_rows(results, loads, {"Queen": "queen", "JetStream": "jetstream"}, [RATE, CPU]))
+    clients = results.parts["worker-clients"]
+    took = Figure(clients["loads"]["python-20"]["queen-sqlite"]["took_s"])
+    yield f"""
+    Workers share commits: a job from the backlog takes {cell(results, "workers-backlog", "queen", "commits_each")} commits.
+    Twenty workers with the Python client `queen-mq` finish 400 jobs of 100 ms in {took.text(seconds)}, where 2 s is the minimum.
+
+    Java's share consumers take one job per poll, beside Apache Kafka {clients["kafka"]}. These servers ran one after the other.
+    """
+    shares = clients["loads"]["share-1"]
+    found = {name: shares[side] for name, side in KAFKA.items() if side in shares}
+    rows = ([name, Figure(figures[RATE]).text(number), Figure(figures[CPU]).text(micros)] for name, figures in found.items())
+    yield table(["64 share consumers", "jobs per second", "CPU for each"], rows)
+
+
+def direct_writes(results: Results) -> Blocks:
+    def text(figure: Measured) -> str:
+        rounds = list(figure.rounds or [figure.value])
+        if figure.unit == TIMES:
+            return times(Ratio.among(rounds))
+        return Figure(rounds).text(lambda value: f"{number(value)} {figure.unit}".strip())
+
+    yield f"""
+    ## Direct writes
+
+    {origin(results, "--section direct")}
+
+    Kafka producers send batches of 1 MB to a *plain* topic on PostgreSQL, or to one with [direct writes](operate/direct-writes.md).
+    The bucket is a SeaweedFS on the same cores, and its CPU time is not counted. Rates and costs are from one run each.
+    """
+    figures = (Measured(**figure) for figure in results.parts["direct"]["figures"])
+    yield table(["", "measured"], ([figure.name, text(figure)] for figure in figures))
+
+
+def kafka_ratios(results: Results) -> str:
+    """Between the servers that give the same guarantee."""
+    pairs = {"Queen, SQLite": "Kafka with syncs", "Queen, PostgreSQL": "Kafka with syncs", "Queen, write caching": "Kafka, defaults"}
+    columns = {
+        "rate in batches": ("produce-1k", "records_per_s"),
+        "CPU for each": ("produce-1k", CPU),
+        "rate, one at a time": ("producers-1", "records_per_s"),
+        "median": ("latency", "p50_ms"),
+        "p99": ("latency", "p99_ms"),
+    }
+
+    def ratio(ours: str, load: str, metric: str) -> str:
+        return times(results.kafka(load, KAFKA[ours], metric).over(results.kafka(load, KAFKA[pairs[ours]], metric)))
+
+    rows = ([f"{ours} / {theirs}", *(ratio(ours, *column) for column in columns.values())] for ours, theirs in pairs.items())
+    return table(["ratios", *columns], rows)
 
 
 def kafka(results: Results) -> Blocks:
@@ -265,11 +349,12 @@ def kafka(results: Results) -> Blocks:
         row("from the start to the first acknowledged record", "start", "start_ms", millis),
     )
     yield table(["", *KAFKA], rows)
+    yield kafka_ratios(results)
     ours, synced, defaults = batch_rates(results)
     disk = results.kafka("produce-1k", "bare-file", "mb_per_s")
     yield f"""
-    In batches, Queen on SQLite reaches {factor(ours.over(synced))} the rate of Kafka with syncs, and
-    {factor(ours.over(defaults))} that of Kafka with its defaults.
+    In batches, the rate of Queen on SQLite is {factor(ours.over(synced))} that of Kafka with syncs.
+    It is {factor(ours.over(defaults))} that of Kafka with its defaults.
 
     - A plain file on this disk takes {disk.text(number)} MB per second, with a sync after each MB. Without syncs, a short run
       measures a burst into the page cache.
@@ -286,19 +371,20 @@ def rembus(results: Results) -> Blocks:
     """
     loads = {"calls of 16 callers": "rembus-calls-16", "deliveries to 10 subscribers": "rembus-publications-10"}
     # Without latencies: that of a publication only shows how large a backlog the server accepts.
-    columns = [(side, metric) for metric in (RATE, CPU) for side in ("queen", "rembus")]
-    rows = ([load, *(cell(results, contest, *column) for column in columns)] for load, contest in loads.items())
-    yield table(["", "per second, Queen", "rembus", "CPU for each, Queen", "rembus"], rows)
+    rows = ([load, *rate_and_cpu(results, contest, "rembus")] for load, contest in loads.items())
+    yield table(["", "per second, Queen", "rembus", "ratio", "CPU for each, Queen", "rembus", "ratio"], rows)
 
 
 def tls_and_tokens(results: Results) -> Blocks:
     def cpu(load: str, side: str) -> str:
-        return Figure([loads[load][side][CPU] for loads in results.parts["edge"]["rounds"]]).text(micros)
+        plain, figure = (Figure([loads[load][name][CPU] for loads in results.parts["edge"]["rounds"]]) for name in ("plain", side))
+        return "level with plain" if side != "plain" and figure.over(plain).is_level else figure.text(micros)
 
     yield """
     ## TLS and tokens
 
     The certificate has a P-256 key. The token is signed with HS256, and cached after its first use.
+    A token only adds work, so a lower figure with tokens is noise.
     A new connection pays for a handshake, so keep connections open. Its cost depends on the key exchange that the host's
     OpenSSL makes the client ask for: P-384 takes several times as long as X25519.
     """
@@ -352,8 +438,8 @@ def the_rest(_: Results) -> Blocks:
     | Kafka's Java clients, compression, transactions, groups, cold reads, the facade | `perf/kafka`, `perf/member-leaves` |
     | compaction, tiering, encryption at rest | `perf/compaction`, `perf/tier`, `perf/encryption` |
     | many partitions, timers or delayed retries, the start of a large store | `perf/partitions`, `perf/timers`, `perf/retries`, `perf/start` |
-    | more neighbours, also on PostgreSQL and beside Apache Kafka | `perf/neighbours` |
-    | the dashboard's cost | `perf/pages` |
+    | more neighbours, such as open dashboards, also on PostgreSQL and beside Apache Kafka | `perf/neighbours` |
+    | contention, failures and capacity of a cluster | `perf/cluster`, `perf/capacity` |
     | your own broker and load | [`loadgen`](operate/loadgen.md) |
     """
 
@@ -366,31 +452,12 @@ SECTIONS = (
     neighbours,
     ephemeral,
     durable,
+    workers,
     kafka,
+    direct_writes,
     rembus,
     tls_and_tokens,
     several_brokers,
     faults,
     the_rest,
 )
-
-
-def headline(results: Results) -> str:
-    """The table of the README."""
-
-    def with_nats(label: str, contest: str, unit: Unit, *metrics: str) -> list[str]:
-        ours, theirs = (
-            " and ".join(unit(results.contest(contest, side, metric).median) for metric in metrics)
-            for side in NATS.values()
-        )
-        return [f"request and reply, {label}", ours, f"NATS: {theirs}"]
-
-    queen, synced, defaults = (number(rate.median) for rate in batch_rates(results))
-    kafkas = f"Kafka: {defaults}, or {synced} if it syncs as Queen does"
-    rows = (
-        with_nats("median and p99 at 5,000 per second", "verbs-open", micros, "p50", "p99"),
-        with_nats("round trips per second of 64 pairs", "verbs-64", number, RATE),
-        ["Kafka records of 1 KB per second, in batches, into SQLite", queen, kafkas],
-    )
-    cores = results.parts["kafka"]["machine"]["cores"]
-    return table([f"on {cores} cores, which the load shares", "Queen", "beside it"], rows)

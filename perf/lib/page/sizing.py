@@ -68,33 +68,33 @@ def page(results: Results) -> Iterator[str]:
     yield f"""
     # Sizing
 
-    More cores give a broker more shards, but some work stays on one thread. This page says which thread fills up first, and what
+    More cores give a broker more shards, but some work stays on one thread. This page says which thread saturates first, and what
     to do then.
 
     **The last two columns are computed, not measured.** Only the CPU times are measured: by `perf/sizing`, with {SHARDS} shards, the
-    `{setup.profile}` build of commit {setup.commit}, and {setup.machine}. A thread is full at one operation for each span of
-    its time. The broker then keeps as many cores busy as the time of all threads is a multiple of that.
+    `{setup.profile}` build of commit {setup.commit}, and {setup.machine}.
+    A thread that needs 10 µs per operation saturates at 100,000 a second. If all threads together need 40 µs, four cores are then busy.
     """
-    head = ["operation, with 256 bytes", "µs of each shard", "µs of other threads", "full first", "at this many per second", "at cores"]
+    head = ["operation, with 256 bytes", "µs of each shard", "µs of other threads", "saturates first", "at this many per second", "busy cores"]
     yield table(head, (row(load, rounds[name]) for name, load in LOADS.items()))
     yield """
-    - The disk, the network or PostgreSQL may be full before any thread. PostgreSQL's own CPU time is left out.
-    - Under a higher load, threads take more at once and wake less often. So the rates are rather too low.
-    - A busy shard also serves connections, which more shards would share. So its cores are rather too few.
-    - The mesh has no peers here. It carries hints and no messages.
+    - The disk, the network or PostgreSQL may saturate before any thread. PostgreSQL's own CPU time is left out.
+    - Under a higher load, threads work in larger batches and wake less often, so real rates tend to be higher.
+    - The busiest shard also serves connections. More shards would take over some of those, so such a load can use a few more cores.
+    - The broker is not part of a cluster here, so no request is forwarded.
 
     To keep a latency SLA, stay below half of such a rate, and measure your own load with [`loadgen`](loadgen.md).
     The [live page](page.md) shows the load of each shard and role.
 
     ## Beyond that
 
-    | what is full | what helps |
+    | what saturates | what helps |
     |---|---|
     | One shard, by an ephemeral queue | More queues, or partitions in a [sharded](../guide/ephemeral.md#one-queue-on-all-cores) one |
     | The first shard, by Rembus | [Linked brokers](rembus.md), since each has one router |
     | The store role, or a thread of SQLite | Larger batches. Then a [cluster](cluster.md) on PostgreSQL, where each broker has a store role |
     | PostgreSQL | [Direct writes, or several clusters](scaling.md) |
 
-    Cores beyond the computed number add nothing to that load. Several brokers on one large machine can use them. Give each its own
+    Cores beyond the computed number add nothing to that load. Several brokers on one large machine can use them. Give each its own cores
     with `taskset` or systemd's `CPUAffinity=`. `QUEEN_DATA_CPUS` alone would leave their stores on the same core.
     """

@@ -12,17 +12,18 @@ from unittest import mock
 from xml.etree import ElementTree
 
 from lib.children import Failed
+from lib.cluster.row import Measured
 from lib.contests import CONTESTS, METRICS, PEERS
-from lib.page import measure, render, results
+from lib.page import measure, readme, render, results
 from lib.page.chart import WIDTH, Panel, bar_chart
-from lib.page.figures import Figure, micros, number
-from lib.page.parts import PARTS
+from lib.page.figures import Figure, factor, micros, number, times
+from lib.page.parts import PARTS, SECTION_PARTS
 from lib.page.results import Results, Setup
 from lib.page.sizing import LOADS
 from lib.place import ROOT
 
 SETUP = Setup("0123abcd", "dist", "2 cores of Z80", 3, 1.5)
-README = f"before\n\n{render.README_MARK}| old |\n|---|\n\n| another table |\n"
+README = f"before\n\n{readme.MARK}| old |\n|---|\n\n| another table |\n"
 PAGE = "docs/performance.md"
 
 
@@ -55,7 +56,11 @@ def sample():
     servers = {name: [dict.fromkeys(metrics, 1000 * nth)] for nth, name in enumerate(option("kafka", "servers"), 1)}
     rows = dict.fromkeys([*option("kafka", "only"), "start", "memory"], servers)
     edges = {side: {"cpu_us": 5} for side in ("plain", "tokens", "TLS", "TLS and tokens")}
+    shares = {side: {"rate_per_s": [rate], "cpu_us": [7]} for side, rate in (("queen-sqlite", 10), ("kafka", 20))}
+    direct = [Measured("peak", 123.4, "MB/s"), Measured.ratio("noisy", [0.5, 0.6, 1.1]), Measured.ratio("clear", [0.5, 0.6, 0.9])]
     parts = {
+        "worker-clients": {"kafka": "4.4.0", "loads": {"python-20": {"queen-sqlite": {"took_s": [2.5]}}, "share-1": shares}},
+        "direct": {"figures": list(map(dataclasses.asdict, direct))},
         **{part: compared(part) for part, command in PARTS.items() if command.startswith("compare ")},
         "kafka": {"kafka": "4.0.0", "machine": {"cores": 2}, "rows": rows},
         "edge": {"rounds": [dict.fromkeys(("push", "push-batch", "connect"), edges)]},
@@ -91,6 +96,11 @@ class Figures(unittest.TestCase):
 
     def test_a_ratio_is_taken_within_each_round(self):
         self.assertEqual(Figure([2, 4, 12]).over(Figure([1, 8, 6])).median, 2)
+
+    def test_a_ratio_whose_range_includes_1_is_level(self):
+        ratios = [Figure(rounds).over(Figure([10] * 3)) for rounds in ([9, 15, 16], [10, 15, 16], [11, 15, 16], [5, 6, 9])]
+        self.assertEqual(list(map(times, ratios)), ["level", "level", "1.50 ×", "0.60 ×"])
+        self.assertEqual(list(map(factor, ratios[::2])), ["level (0.90 to 1.60 times) with", "1.50 (1.10 to 1.60) times"])
 
 
 class Charts(unittest.TestCase):
@@ -138,8 +148,47 @@ class Page(unittest.TestCase):
 
     def test_a_section_that_is_written_alone_names_its_own_commit_and_changes_no_other(self):
         page = render.files(sample(), README)[PAGE]
-        newer = Results(dataclasses.replace(SETUP, commit="fedc"), {"fast-paths": compared("fast-paths")})
-        self.assertEqual(render.with_fast_paths(newer, page), "fedc".join(page.rsplit(SETUP.commit, 1)))
+        for name, parts in SECTION_PARTS.items():
+            newer = Results(dataclasses.replace(SETUP, commit="fedc"), {part: sample().parts[part] for part in parts})
+            written = render.section_files(name, newer, page, README)[PAGE]
+            self.assertEqual(written.count("fedc"), 1)
+            self.assertEqual(written.replace("fedc", SETUP.commit), page)
+
+    def test_the_committed_page_has_the_headings_that_a_run_writes(self):
+        pages = render.files(sample(), README)[PAGE], (ROOT / PAGE).read_text()
+        self.assertEqual(*(re.findall(r"(?m)^#+ (?!Faults).*", page) for page in pages))
+
+    def test_sides_that_change_places_are_level_in_the_page_and_the_readme(self):
+        found = sample()
+        found.parts["open-loop"]["contests"][0]["rounds"][1]["nats"]["p99"] = 1
+        files = render.files(found, README)
+        self.assertIn("| *Queen / NATS* | 0.50 × | level | 0.50 × | 0.50 × |", files[PAGE])
+        self.assertIn("| NATS: 200 µs and 200 µs (level) |", files["README.md"])
+
+    def test_noise_does_not_make_a_token_cheaper_than_none(self):
+        found = sample()
+        costs = [{"plain": 14, "tokens": us, "TLS": 16, "TLS and tokens": 19} for us in (10, 11, 15)]
+        loads = found.parts["edge"]["rounds"][0]
+        found.parts["edge"]["rounds"] = [{load: {side: {"cpu_us": us} for side, us in one.items()} for load in loads} for one in costs]
+        self.assertIn("| one message | 14 µs | level with plain | 16 µs | 19 µs |", render.files(found, README)[PAGE])
+
+    def test_the_chart_of_neighbours_names_the_priority_of_the_probes(self):
+        for has_real_time, word in (True, "with"), (False, "without"):
+            found = sample()
+            found.parts["neighbours"]["has_real_time"] = has_real_time
+            self.assertIn(f"probes ran {word} real-time", render.files(found, README)["docs/images/neighbours.svg"])
+
+    def test_it_shows_workers_and_direct_writes(self):
+        page = render.files(sample(), README)[PAGE]
+        self.assertIn("| from a backlog: JetStream | 200 ±10% | 200 µs ±10% |", page)
+        self.assertIn("| Queen, SQLite | 10 | 7 µs |\n| Kafka, defaults | 20 | 7 µs |", page)
+        self.assertIn("| peak | 123 MB/s |\n| noisy | level |\n| clear | 0.60 × |", page)
+
+    def test_the_readme_follows_the_section_on_clients_even_if_we_lose_and_keeps_its_other_rows(self):
+        old = (ROOT / "README.md").read_text()
+        new = render.section_files("fast-paths", sample(), (ROOT / PAGE).read_text(), old)["README.md"]
+        changed = [now for then, now in zip(old.splitlines(), new.splitlines(), strict=True) if now != then]
+        self.assertEqual(changed, [f"| {label} | 100 and 100 | NATS: 200 and 200 |" for label in (readme.PYTHON, readme.RUST)])
 
     def test_a_peers_faults_are_shown(self):
         found = sample()
@@ -153,10 +202,10 @@ class Page(unittest.TestCase):
             render.files(found, README)
 
     def test_only_the_marked_table_of_the_readme_changes(self):
-        readme = render.files(sample(), README)["README.md"]
-        self.assertRegex(readme, r"^before\n\n<!--.*\n(\|.*\n){5}\n!\[.*neighbours.svg\)\n\n\| another table \|\n$")
-        self.assertIn("| 1,000 | Kafka: 4,000, or 5,000 if it syncs", readme)
-        self.assertEqual(render.files(sample(), readme)["README.md"], readme)
+        text = render.files(sample(), README)["README.md"]
+        self.assertRegex(text, r"^before\n\n<!--.*\n(\|.*\n){8}\n\| another table \|\n$")
+        self.assertIn("| 1,000 | Kafka: 4,000, or 5,000 if it syncs", text)
+        self.assertEqual(render.files(sample(), text)["README.md"], text)
 
     def test_the_readme_needs_its_mark(self):
         render.files(sample(), (ROOT / "README.md").read_text())

@@ -40,8 +40,8 @@ class Contest:
         ports = balancer(bench, brokers[:1]), balancer(bench, brokers)
         pairs = [[self._run(bench, brokers, port) for port in ports] for _ in range(bench.rounds)]
 
-        def ratio(metric: str) -> float:
-            return float(statistics.median(three[metric] / one[metric] for one, three in pairs))
+        def ratios(metric: str) -> list[float]:
+            return [three[metric] / one[metric] for one, three in pairs]
 
         for side, reports in zip(("at one broker", "over three"), zip(*pairs)):
             yield Measured(f"rate {side}", statistics.median(report["rate_per_s"] for report in reports), "/s")
@@ -49,8 +49,8 @@ class Contest:
             yield Measured(f"p99 {side}", statistics.median(report["p99"] for report in reports) / 1e3, "ms", note=longest)
             if self.delay_s:
                 yield Measured(f"CPU of the delaying proxy {side}", max(report["own_cores"] for report in reports), "cores")
-        yield Measured("rate, three over one", ratio("rate_per_s"), at_least=0.5)
-        yield Measured("p99, three over one", ratio("p99"), at_most=4)
+        yield Measured.ratio("rate, three over one", ratios("rate_per_s"), at_least=0.5)
+        yield Measured.ratio("p99, three over one", ratios("p99"), at_most=4)
         served = min((three["served"] for _, three in pairs), key=lambda counts: min(counts) / sum(counts))
         yield Measured("smallest share of a broker", min(served) / sum(served), at_least=0.2, note=" : ".join(map(str, served)))
         for name, counts in ("failed requests", ("errors", "retries")), ("faulty messages", FAULTS):

@@ -20,6 +20,7 @@ from ..row import Bench, Measured, Row
 MOVED_PARTITIONS, MOVED_MESSAGES, MESSAGE_BYTES = 32, 100_000, 2000
 MESSAGES_PER_PUSH = 250
 WAKES = 7
+FORWARDED = "queen_ephemeral_forwarded_total"
 # In this time, a waiting pop's polls of the database become rare.
 PAUSE_S = 1.2
 
@@ -36,11 +37,12 @@ def forwarding(bench: Bench) -> Iterator[Measured]:
     def pair_us() -> tuple[float, float]:
         medians_us = {}
         for _ in range(20):
+            before = broker.metric(FORWARDED)
             load = Load(bench, scenario, target("http", broker.port))
-            load.wait_until_measuring()
-            # Both know the declaration, but only the owner has groups.
-            is_owner = any(queue["queue"].startswith("lg-") and queue["groups"] for queue in queues(broker))
-            medians_us[is_owner] = load.report()["latency_us"]["p50"]
+            report = load.report()
+            # The owner may forward a few requests too, for the set-up.
+            is_owner = broker.metric(FORWARDED) - before < report["sent"] / 2
+            medians_us[is_owner] = report["latency_us"]["p50"]
             if load.child.process.returncode:
                 raise Failed(f"loadgen has failed: {load.child.output_text()}")
             if len(medians_us) == 2:
@@ -50,7 +52,7 @@ def forwarding(bench: Bench) -> Iterator[Measured]:
     pairs = [pair_us() for _ in range(bench.rounds)]
     for name, rounds in zip(("at the owner", "at the other broker"), zip(*pairs)):
         yield Measured(name, statistics.median(rounds), "µs", rounds=rounds)
-    yield Measured("ratio", statistics.median(other / owner for owner, other in pairs), at_most=2.5)
+    yield Measured.ratio("ratio", [other / owner for owner, other in pairs], at_most=2.5)
 
 
 def hand_over(bench: Bench) -> Iterator[Measured]:
