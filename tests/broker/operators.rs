@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::common::{Broker, Connection, Response, TIMEOUT, eventually, payloads, request, unique};
+use crate::common::{Broker, Connection, Response, eventually, payloads, request, unique};
 use queen_testing::short_or_long;
 use serde_json::{Value, json};
 
@@ -380,40 +380,26 @@ fn the_rate_limit_of_a_tenant_applies_across_all_shards() {
     grant(&mut clients[0], OTHER, &json!({}));
     wait_until_push(&broker, ONE, 201);
     wait_until_push(&broker, OTHER, 201);
-    let started = Instant::now();
-    let mut accepted = 0;
-    let mut rejections = 0;
-    for n in 0.. {
-        if n >= short_or_long(500, 1_000) && rejections > 0 {
-            break;
-        }
-        assert!(started.elapsed() < TIMEOUT, "none of {n} pushes was rejected");
-        let answer = push_as(&mut clients[n % 8], ONE, &format!("q{}", n % 16), &["x".into()]);
-        match answer.status {
-            201 => accepted += 1,
-            _ => {
-                assert_eq!(answer.failure(), (429, "rate_limited".to_owned()));
-                assert!(answer.header("retry-after").is_some());
-                rejections += 1;
-            }
-        }
+    let push = |client: &mut Connection, tenant, queue: usize, count| {
+        push_as(client, tenant, &format!("q{queue}"), &vec!["x".to_owned(); count])
+    };
+    for n in 0..20 {
+        assert_eq!(push(&mut clients[n % 8], ONE, n, 10).status, 201, "the burst is two seconds of the rate");
     }
-    let allowed = 200 + 100 * (started.elapsed() + Duration::from_secs(1)).as_secs();
-    assert!(accepted >= 200 && accepted <= allowed, "{accepted} messages, {allowed} allowed");
-    // A push larger than the burst is accepted when nothing is owed. The debt is paid off over time, and a new rate
-    // cancels it.
+    // A push larger than the burst is accepted when nothing is owed. This one takes an hour to pay off, on every shard.
     grant(&mut clients[0], ONE, &json!({ "maxMsgsPerSec": 1 }));
-    wait_until_push(&broker, ONE, 201);
-    let many = vec!["x".to_owned(); 500];
-    eventually("the new rate", || (push_as(&mut clients[0], ONE, "q", &many).status == 201).then_some(()));
-    let owed = eventually("the debt", || {
-        let answer = push_as(&mut clients[0], ONE, "q", &["x".into()]);
-        (answer.status == 429).then(|| answer.header("retry-after").and_then(|after| after.parse::<u64>().ok()))
-    });
-    assert!(owed.is_some_and(|seconds| seconds > 60), "{owed:?}");
+    let started = Instant::now();
+    eventually("the new rate", || (push(&mut clients[0], ONE, 0, 3_601).status == 201).then_some(()));
+    for n in 0..20 {
+        let answer = push(&mut clients[n % 8], ONE, n, 1);
+        assert_eq!(answer.failure(), (429, "rate_limited".to_owned()));
+        let owed_s: u64 = answer.header("retry-after").and_then(|after| after.parse().ok()).expect("a Retry-After");
+        assert!((3_599 - started.elapsed().as_secs()..=3_601).contains(&owed_s), "{owed_s} s");
+    }
+    assert_eq!(push(&mut clients[0], OTHER, 0, 1).status, 201, "the other tenant has its own limit");
+    // A new rate cancels the debt.
     grant(&mut clients[0], ONE, &json!({ "maxMsgsPerSec": 1000 }));
-    eventually("the higher rate", || (push_as(&mut clients[0], ONE, "q", &["x".into()]).status == 201).then_some(()));
-    assert_eq!(push_as(&mut clients[0], OTHER, "q", &["x".into()]).status, 201, "the other tenant has its own limit");
+    eventually("the higher rate", || (push(&mut clients[0], ONE, 0, 1).status == 201).then_some(()));
 }
 
 #[test]

@@ -93,19 +93,26 @@ pub fn a_repeated_batch_is_stored_once_and_a_gap_is_refused(mode: Mode) {
     assert_eq!(client.values(), ["a", "b", "c", "d", "a", "b"]);
 }
 
-/// With equal parts of the budget, a shard would have room for less than one of these requests. Another producer there would
-/// have to wait until the paused one is cut off.
+/// With equal parts of the budget, a shard would have room for neither of these requests. The paused producer would take the
+/// node's one turn to exceed its part, and the other would have to wait until that is cut off.
 pub fn paused_producers_hold_up_no_other_on_64_shards(mode: Mode) {
+    const REQUEST_BYTES: usize = 400_000;
     let io = if queen_runtime::RUNTIME.has_epoll() { "epoll" } else { "auto" };
-    let node = Node::start(mode, &[("QUEEN_DATA_SHARDS", "64"), ("QUEEN_IO", io)], &[]);
-    assert_eq!(node.connect().create_topic(1), Ok(()));
-    let mut paused = Vec::from_iter((0..24).map(|_| node.connect()));
+    let budget = ("QUEEN_KAFKA_MAX_BUFFERED_BYTES", "2097152");
+    let node = Node::start(mode, &[("QUEEN_DATA_SHARDS", "64"), ("QUEEN_IO", io)], &[budget]);
+    let (large, mut other) = ([record(&"x".repeat(REQUEST_BYTES))], node.connect());
+    assert_eq!(other.create_topic(1), Ok(()));
+    assert_eq!(other.produce(&[record("first")]), Ok(0));
     // A producer asks for metadata first. A connection without any request is cut off as a stray one, and much sooner.
-    paused.iter_mut().for_each(|client| drop(client.topics()));
-    paused.iter_mut().for_each(|client| client.send_unfinished(3_000_000));
-    let large = [record(&"x".repeat(900_000))];
-    for offset in 0..12 {
-        assert_eq!(node.connect().produce(&large), Ok(offset));
-    }
-    assert!(paused.iter().all(|client| client.is_open()));
+    let mut paused = node.connect();
+    drop(paused.topics());
+    // The broker gives a frame 30 s, so all that can be done beforehand is done.
+    paused.send_unfinished(REQUEST_BYTES);
+    eventually("the unfinished request to be read", || {
+        let page = node.broker.connect().get("/metrics/prometheus");
+        let bytes = page.text().lines().find_map(|line| line.strip_prefix("queen_kafka_buffered_bytes ")?.parse().ok());
+        (bytes >= Some(REQUEST_BYTES)).then_some(())
+    });
+    assert_eq!(other.produce(&large), Ok(1));
+    assert!(paused.is_open());
 }
