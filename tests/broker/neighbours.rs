@@ -1,17 +1,23 @@
 //! No request holds its shard, however large it is. The broker counts the work of each poll, so these tests need no clock.
+//!
+//! A loop that never calls `spend` is missing from that count. So `./test --full timed` also limits each poll's CPU time.
 
 use std::thread;
 
+use queen_testing::short_or_long;
 use serde_json::{Value, json};
 
 use crate::{
-    common::{Broker, Connection, cpus, request},
+    common::{Broker, Connection, cpus, is_timed, request},
     mesh::cluster::{OWNED, PRESENCE, three_nodes},
     values::link::Link,
 };
 
 /// Three budgets: a poll may begin its last step, such as a write of 256 KiB, when its budget is nearly spent.
-const POLL_UNITS_MAX: u64 = 600;
+const POLL_UNITS_MAX: f64 = 600.0;
+
+/// A budget is 0.2 ms in a release. This allows for a build that is barely optimised, and for page faults.
+const POLL_CPU_MAX_S: f64 = 0.02;
 
 const PUSH: &str = "/api/v1/ephemeral/push";
 
@@ -29,10 +35,16 @@ fn assert_polls_were_short(client: &mut Connection) {
 #[track_caller]
 fn assert_short_but_for(client: &mut Connection, task: Option<&str>) {
     let page = client.get("/metrics/prometheus");
-    assert!(page.text().contains("# TYPE queen_task_largest_poll_units"));
-    for line in page.text().lines().filter(|line| line.starts_with("queen_task_largest_poll_units{")) {
-        let units: u64 = line.rsplit(' ').next().and_then(|units| units.parse().ok()).expect(line);
-        assert!(units <= POLL_UNITS_MAX || task.is_some_and(|task| line.contains(task)), "{line}");
+    let assert_at_most = |family: &str, limit: f64| {
+        assert!(page.text().contains(&format!("# TYPE {family} ")));
+        let value = |line: &str| line.rsplit(' ').next().and_then(|value| value.parse::<f64>().ok()).expect(line);
+        let lines = page.text().lines().filter(|line| line.starts_with(family) && value(line) > limit);
+        let lines = Vec::from_iter(lines.filter(|line| task.is_none_or(|task| !line.contains(task))));
+        assert!(lines.is_empty(), "above {limit}:\n{}", lines.join("\n"));
+    };
+    assert_at_most("queen_task_largest_poll_units", POLL_UNITS_MAX);
+    if is_timed() {
+        assert_at_most("queen_task_longest_poll_seconds", POLL_CPU_MAX_S);
     }
 }
 
@@ -61,7 +73,7 @@ fn ephemeral_batches_and_documents_pass_in_slices_on_any_shard() {
         pass_through(&mut client, queue, &texts(4_000, 256));
         pass_through(&mut client, queue, &texts(1, 2 << 20));
     }
-    pass_through(&mut client, "dense", &[json!(vec![[1, 2]; 200_000])]);
+    pass_through(&mut client, "dense", &[json!(vec![[1, 2]; short_or_long(200_000, 2_000_000)])]);
     assert_polls_were_short(&mut client);
 }
 
@@ -184,18 +196,23 @@ fn a_forwarded_document_is_signed_and_checked_in_slices() {
 
 #[test]
 fn a_pushed_document_reaches_live_and_durable_subscribers_in_slices() {
-    let ((broker, mut client), payload) = (start(1), json!(texts(40_000, 100)));
-    assert_eq!(client.post("/api/v1/configure", json!({"queue": "q"}).to_string()).status, 200);
-    let (live, durable) = (Link::open(&broker).subscribe("q", false), Link::named(&broker, "n").subscribe("q", true));
-    let ephemeral = Link::open(&broker).subscribe("e", false);
-    assert_eq!(
-        client.post("/api/v1/push", json!({"items": [{"queue": "q", "payload": payload}]}).to_string()).status,
-        201
-    );
-    assert_eq!(client.post(PUSH, json!({"queue": "e", "messages": [{"payload": payload}]}).to_string()).status, 201);
+    let payload = json!(texts(40_000, 100));
+    let durable = json!({"items": [{"queue": "q", "payload": payload}]}).to_string();
+    let ephemeral = json!({"queue": "e", "messages": [{"payload": payload}]}).to_string();
     let args = queen_rembus::json::from_payload(payload.to_string().as_bytes(), false).unwrap();
-    assert!([live, durable, ephemeral].iter_mut().all(|link| link.next_args() == args));
-    assert_polls_were_short(&mut client);
+    let (broker, mut client) = start(1);
+    assert_eq!(client.post("/api/v1/configure", json!({"queue": "q"}).to_string()).status, 200);
+    // A link answers pings only while it is read, and the broker closes one that does not answer.
+    let read = |mut link: Link| thread::spawn(move || link.next_args());
+    let subscribers = [
+        read(Link::open(&broker).subscribe("q", false)),
+        read(Link::named(&broker, "n").subscribe("q", true)),
+        read(Link::open(&broker).subscribe("e", false)),
+    ];
+    assert_eq!(client.post("/api/v1/push", durable).status, 201);
+    assert_eq!(client.post(PUSH, ephemeral).status, 201);
+    assert!(subscribers.into_iter().all(|subscriber| subscriber.join().unwrap() == args));
+    assert_polls_were_short(&mut broker.connect());
 }
 
 #[test]

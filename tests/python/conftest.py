@@ -243,7 +243,7 @@ def database(request):
 def time_factor(request):
     """The factor for an upper bound on time: `assert took_s < LIMIT_S * time_factor`. Never for a sleep or a deadline.
 
-    It is infinite, because tests run on busy machines and unoptimised builds. Only perf/time-limits runs the variant with 1.
+    It is infinite, because tests run on busy machines and unoptimised builds. Only `./test --full timed` sets it to 1.
     """
     return request.param
 

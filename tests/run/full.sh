@@ -1,9 +1,12 @@
 # shellcheck shell=bash
 # The long forms: ./test --full. Each part is a function `full_NAME`, and most run the profile `quick`, which is optimised.
+#
+# A part runs in a subshell, and leaves out the Python tests of --all. Cargo always gets --workspace and a target that needs the
+# dev-dependencies, or it would choose other features and build the broker again.
 
 readonly FULL_PARTS=(
-    long pauses shards simulation fuzz client kill cuts standby upgrade storage tier spool encryption timers jobs engine cluster faults
-    leases crowd access api answers operator page boards package rembus glommio kafka kernels loadgen
+    long timed pauses shards simulation fuzz kill upgrade storage tier durable leases cluster faults crowd access answers api
+    operator page boards package rembus glommio kafka kernels loadgen
 )
 
 # The releases that a cluster can be upgraded from, and be taken back to. The first has no Kafka port.
@@ -26,35 +29,28 @@ readonly NOT_ON_GLOMMIO=(
 list_parts() {
     cat <<'LIST'
 long        the Rust tests of --all with their long sizes, counts and numbers of seeds (twenty minutes)
+timed       the tests that state upper bounds on time, one at a time and with those bounds enforced, and the CPU time of the
+            longest poll under large requests; needs a quiet machine, Go 1.21 or newer and micromamba
 pauses      the end-to-end tests in Rust and kills under load, with brokers that pause wherever they can (ten minutes)
 shards      the end-to-end tests in Rust, with 64 shards in each broker
 simulation  50 million operations of the ephemeral engine against its model, 10,000 simulated runs each of one, two and
             four brokers over one store, 500 each of timers, compaction and delays, 50 million steps of Kafka's transactions,
             1,000 runs of maintenance under faults, and 1,600 runs of clusters (within an hour)
 fuzz        every fuzz target for two minutes (QUEEN_FUZZ_S: seconds each)
-client      the published Rust client's own tests on SQLite and on PostgreSQL, also with binary and compressed pushes and
-            with framed pops
-kill        the broker killed under load, 200 times on each database, and what it promised checked
-cuts        its connections to PostgreSQL cut under load, 500 times, and two brokers over one PostgreSQL, with transactions
-            that contend for the same rows for five minutes
-standby     three brokers under load on a PostgreSQL primary with a synchronous standby, through ten switchovers and ten
-            failovers (three minutes)
+kill        what the broker promises, under load: killed 200 times on each database, its connections to PostgreSQL cut 500
+            times, two brokers that contend for the same rows, and three through ten switchovers and ten failovers
 upgrade     three brokers replaced by this build under load, one after the other, and back, and one with SQLite; from each
             release, which is built below target/ once; and stores of the last two with data of every kind (half an hour)
 storage     thousands of simulated power failures of the embedded store, the store's suite with bodiesApart and journal on,
-            off and switched, on both databases, on epoll and on tmpfs, and the long tests of files, space, write caching and
-            stalls; needs Go 1.21 or newer (within an hour)
+            off and switched, on both databases, on epoll and on tmpfs, and the long tests of files, space, write caching,
+            stalls and encryption; needs Go 1.21 or newer (within an hour)
 tier        old messages in SeaweedFS: 10 GB through three brokers, a kill at every step of an upload and a deletion, outages
             of a minute, and the way back; direct writes, also beside the last release and a million objects;
             needs micromamba, and 35 GB of disk (half an hour)
-spool       PostgreSQL stopped under load 20 times, with a broker that is killed while it spools and drains (seven minutes)
-encryption  all tests of encryption at rest, and a change of the key on three brokers under load (three minutes, and some to
-            build a release once)
-timers      timers and locks at two brokers, through kills, pauses, outages and wrong clocks (six minutes)
-jobs        all tests of the subject jobs, with their long forms and with 0.2.0 as older broker
-leases      leases per message over HTTP, beside the last release, and in share groups: with Apache Kafka as oracle, its tools,
-            and three published clients through rolling restarts; needs Go 1.21 or newer
-engine      a published queen-engine as a peer of the mesh, installed from crates.io below target/ once
+durable     the spool while PostgreSQL is stopped 20 times; timers and locks through kills, pauses, outages and wrong clocks; and
+            the long tests of the subject jobs, with 0.2.0 as older broker
+leases      leases per message over HTTP, and in share groups: with Apache Kafka as oracle, its tools, and three published
+            clients through rolling restarts; needs Go 1.21 or newer
 cluster     owners of ephemeral queues stopped under load, and whole clusters restarted, 50 times in each way; ten
             rolling restarts without a failed request
 faults      faults that take a while to show: standbys of PostgreSQL, consuming beside an old snapshot, the largest input of
@@ -63,20 +59,21 @@ faults      faults that take a while to show: standbys of PostgreSQL, consuming 
 crowd       under a memory limit, 200 clients at once ask each route for its largest answer, on both databases (within an hour)
 access      users and rules with Kafka's tools, Streams and five clients, and the same verdicts as from Apache Kafka (a quarter of
             an hour)
-answers     the same 4,000 generated requests to a published queen-engine and to this broker: every difference between the
-            answers is listed with its reason (four minutes, and some to install queen-engine once)
-api         thousands of generated requests, valid and not: every answer is one that /openapi.json describes (two minutes)
-operator    all tests of the commands of queen: also completions in their shells, the man page, and restores of a release's
-            directory (five minutes, and some to build that release once)
+answers     a published queen-engine, installed below target/ once: as a peer of the mesh, and with the same 4,000 generated
+            requests as this broker. Every difference between the answers has to be listed with its reason
+api         the published Rust client's own tests on both databases, also with binary and compressed pushes and framed pops;
+            and thousands of generated requests, valid and not, whose answers /openapi.json has to describe
+operator    the long tests of the commands of queen: completions in their shells, the man page, and restores of a release's
+            directory
 page        the live page in Chromium, also beside an older release
 boards      the alerts under promtool, and every query of the Grafana board in a real Prometheus (a minute)
 package     ./release, and its deb and tar file in a clean Debian, under systemd and under runc; and cargo install --git of the
             last commit. Needs root and Debian (within an hour)
-rembus      everything that a broker for Rembus components has to pass, with the published package as component and as
+rembus      the long tests of Rembus, with the published package as component and as
             broker, and eight brokers of which some are always being stopped, killed or paused (ten minutes)
 glommio     the broker built on glommio, below target/glommio: Clippy, the tests of the runtime and of the embedded store, and
             the end-to-end tests in Rust and in Python (half an hour the first time)
-kafka       all tests of the Kafka port, with 14 published clients against the listener and the facade; Apache Kafka
+kafka       long tests of the Kafka port, with 14 published clients against the listener and the facade; Apache Kafka
             as oracle with the same seeded requests, compaction, a million fuzzed frames, both releases as older brokers, and
             brokers that are stopped, killed and paused under load;
             needs Go 1.21 or newer (within an hour, and some more to install the clients and build the releases once)
@@ -87,121 +84,43 @@ loadgen     loadgen on three secured brokers, on Apache Kafka and on JetStream: 
 LIST
 }
 
-# The broker and the program that breaks it.
-build_broker() {
-    cargo build -p queen -p durability --features queen/tier --profile quick
+# part_of FILE: the one part that runs the tests with the mark `full` in this file.
+part_of() {
+    case ${1#tests/python/} in
+    */test_jobs_message_* | */test_kafka_share_*) echo leases ;;
+    access/*) echo access ;;
+    kafka/* | facade/* | test_kafka_*) echo kafka ;;
+    rembus/* | test_rembus*) echo rembus ;;
+    mesh/*) echo cluster ;;
+    storage/test_upgrade.py) echo upgrade ;;
+    storage/test_tier*) echo tier ;;
+    operator/test_boards.py) echo boards ;;
+    operator/test_live.py | operator/test_page*) echo page ;;
+    operator/test_loadgen*) echo loadgen ;;
+    operator/test_notify.py | operator/test_package*) echo package ;;
+    operator/test_system_calls.py) echo kernels ;;
+    operator/* | storage/test_restore.py) echo operator ;;
+    storage/*) echo storage ;;
+    *) echo durable ;;
+    esac
+}
+
+# long_python_tests PART PYTEST_FLAGS...
+long_python_tests() {
+    local file files=()
+    for file in tests/python/test_*.py tests/python/*/test_*.py; do
+        if [[ $(part_of "$file") == "$1" ]]; then files+=("$file"); fi
+    done
+    python_tests -rfEs -m full "${@:2}" "${files[@]}"
 }
 
 build_all() {
     cargo build --workspace --bins --examples --profile quick
 }
 
-# run_ignored COMMAND CARGO_FLAGS...: the end-to-end tests that are ignored for a reason which ends with this command.
-# The caller may have `--skip` flags in `skip`.
-run_ignored() {
-    local tests=(cargo test "${@:2}" --test broker --) names
-    mapfile -t names < <(list_ignored "${tests[@]}" | sed -n "s| .*$1\$||p")
-    ((${#names[@]} > 0)) || fail "no test is ignored for $1"
-    "${tests[@]}" --ignored --exact "${names[@]}" "${skip[@]}"
-}
-
-full_long() {
-    tiers=(basic rest)
-    shorten_path
-    build_tiers --profile quick
-    # In a subshell, since it sets traps.
-    (
-        begin_jobs
-        rust_jobs rest
-        rust_jobs basic
-        end_jobs
-    )
-}
-
-full_pauses() {
-    build_all
-    QUEEN_TEST_BUDGET=1 QUEEN_TEST_LONG=0 cargo test --workspace --profile quick --test broker
-    QUEEN_TEST_BUDGET=1 durability kill --store sqlite --rounds 10
-    QUEEN_TEST_BUDGET=1 durability kill --store postgres --rounds 10
-}
-
-full_shards() {
-    build_all
-    QUEEN_DATA_SHARDS=64 QUEEN_TEST_LONG=0 cargo test --workspace --profile quick --test broker
-}
-
-full_simulation() {
-    local simulation=(--profile quick --test simulation --)
-    QUEEN_SIM_RUNS=25000 cargo test -p queen-ephemeral "${simulation[@]}" --nocapture --skip partitions_move
-    QUEEN_SIM_RUNS=6250 cargo test -p queen-ephemeral "${simulation[@]}" --nocapture partitions_move
-    QUEEN_SIM_RUNS=10000 cargo test -p queen-log "${simulation[@]}" --skip compaction:: --skip timers:: --skip jobs::
-    QUEEN_SIM_RUNS=500 cargo test -p queen-log "${simulation[@]}" compaction:: timers:: jobs::
-    QUEEN_SIM_RUNS=1000 cargo test -p queen-store "${simulation[@]}"
-    QUEEN_SIM_RUNS=20000 cargo test -p queen-kafka --profile quick --test group simulation
-    QUEEN_SIM_RUNS=600 cargo test -p queen-cluster "${simulation[@]}" --nocapture --skip only_crashes
-    QUEEN_SIM_RUNS=1000 cargo test -p queen-cluster "${simulation[@]}" --nocapture only_crashes
-}
-
-# The published queen-engine, installed where perf/compare has it too.
-engine() {
-    local engine="$TARGET/peers/bin/queen"
-    [[ -x $engine ]] || cargo install --quiet --root "$TARGET/peers" --version 1.3.0 queen-engine >&2
-    echo "$engine"
-}
-
-full_engine() {
-    QUEEN_ENGINE="$(engine)" cargo test --profile quick --features engine-peer --test broker -- --include-ignored mesh::engine::
-}
-
-full_faults() {
-    # These keep the cores busy, and more of them at once would make the store miss its deadlines.
-    RUST_TEST_THREADS=2 run_ignored "./test --full faults" --profile quick
-    QUEEN_TEST_ROUNDS=1000 cargo test --profile quick --test broker -- --include-ignored operators::a_new_limit_counts
-}
-
-# A faster broker has more requests in memory at once.
-full_crowd() {
-    run_ignored "./test --full crowd" --release
-}
-
-# Emulation is slow enough with the fastest build.
-full_kernels() {
-    need_packages binutils cpio e2fsprogs qemu-system-x86 valgrind xfsprogs
-    cargo build -p queen --release
-    QUEEN_BIN="$TARGET/release/queen" python_tests -m full tests/python/operator/test_system_calls.py
-    "$PYTHON" -m tests.kernels --broker "$TARGET/release/queen" --keep "$TARGET/kernels"
-}
-
-full_cluster() {
-    QUEEN_STOPS_ROUNDS=50 cargo test --profile quick --test broker -- --include-ignored mesh::stops::
-    build_all
-    python_tests tests/python/mesh/test_changes.py
-}
-
-full_client() {
-    build_all
-    tests/live_client "$TARGET/quick/queen" --store sqlite --all-forms
-    tests/live_client "$TARGET/quick/queen" --store postgres --all-forms
-}
-
-full_kill() {
-    build_broker
-    local store
-    for store in sqlite postgres; do
-        "$TARGET/quick/durability" kill --broker "$TARGET/quick/queen" --store "$store" --rounds 200
-    done
-}
-
-full_cuts() {
-    build_broker
-    "$TARGET/quick/durability" terminate --broker "$TARGET/quick/queen" --cuts 500
-    "$TARGET/quick/durability" two-brokers --broker "$TARGET/quick/queen"
-    QUEEN_TEST_CONTENTION_S=300 cargo test --profile quick --test broker -- --include-ignored database::transactions::
-}
-
-full_standby() {
-    build_broker
-    "$TARGET/quick/durability" standby --broker "$TARGET/quick/queen"
+build_release() {
+    cargo build --workspace --bins --examples --release
+    QUEEN_BIN="$TARGET/release/queen"
 }
 
 # Builds the broker of a release from its commit, unless it is there.
@@ -220,173 +139,81 @@ build_older() {
     rm -rf "$directory/source" "$directory/target"
 }
 
-full_upgrade() {
-    build_broker
-    local release store
-    for release in "${RELEASES[@]}"; do
-        build_older "$release"
-        say "upgrade from $release"
-        for store in postgres sqlite; do
-            "$TARGET/quick/durability" upgrade --older "$TARGET/older/$release/queen" --broker "$TARGET/quick/queen" --store "$store"
-        done
+# need_older INDEX...: builds these of RELEASES, and names them to the tests.
+need_older() {
+    local index variables=(QUEEN_OLDER_BIN QUEEN_BEFORE_FACADE_BIN QUEEN_BEFORE_USERS_BIN QUEEN_LAST_RELEASE_BIN)
+    for index; do
+        build_older "${RELEASES[index]}"
+        export "${variables[index]}=$TARGET/older/${RELEASES[index]}/queen"
     done
-    QUEEN_BEFORE_USERS_BIN="$TARGET/older/${RELEASES[2]}/queen" \
-        QUEEN_LAST_RELEASE_BIN="$TARGET/older/${RELEASES[-1]}/queen" \
-        python_tests tests/python/storage/test_upgrade.py
 }
 
-full_storage() {
-    need_packages btrfs-progs xfsprogs
+broker_tests() {
+    cargo test --workspace --profile quick --test broker -- "$@"
+}
+
+# run_ignored COMMAND CARGO_FLAGS...: the end-to-end tests that are ignored for a reason which ends with this command.
+# The caller may have `--skip` flags in `skip`.
+run_ignored() {
+    local tests=(cargo test --workspace "${@:2}" --test broker --) names
+    mapfile -t names < <(list_ignored "${tests[@]}" | sed -n "s| .*$1\$||p")
+    ((${#names[@]} > 0)) || fail "no test is ignored for $1"
+    "${tests[@]}" --ignored --exact "${names[@]}" "${skip[@]}"
+}
+
+# run_program SOURCE ARGUMENTS...: one of the programs of tests that `build_rust` has built.
+run_program() {
+    local entry source package program
+    for entry in "${programs[@]}"; do
+        IFS=$'\t' read -r source package program <<<"$entry"
+        [[ $source == "$1" ]] || continue
+        env -C "$package" "$program" "${@:2}"
+        return
+    done
+    fail "no program of tests was built from $1"
+}
+
+full_long() {
+    tiers=(basic rest)
+    build_tiers --profile quick
+    begin_jobs
+    rust_jobs rest
+    rust_jobs basic
+    end_jobs
+}
+
+full_timed() {
+    build_all
+    QUEEN_TEST_TIMED=1 broker_tests --include-ignored --test-threads 1 neighbours:: parked:: database::standby::
+    need_packages xfsprogs
+    need_browser
     need_kafka_clients
-    build_older "${RELEASES[1]}"
-    build_broker
-    local suite=(cargo test -p queen-store --profile quick --test backends -- --include-ignored)
-    "${suite[@]}"
-    QUEEN_TEST_EPOLL=1 "${suite[@]}" sqlite
-    TMPDIR=/dev/shm "${suite[@]}" sqlite
-    QUEEN_BEFORE_FACADE_BIN="$TARGET/older/${RELEASES[1]}/queen" \
-        python_tests --timeout 0 -n 2 --dist worksteal tests/python/storage/test_{storage_*,write_caching}.py
-}
-
-full_tier() {
     need_seaweedfs
-    build_older "${RELEASES[-1]}"
+    python_tests -rfEs -m timed tests/python
+}
+
+full_pauses() {
     build_all
-    shorten_path
-    QUEEN_LAST_RELEASE_BIN="$TARGET/older/${RELEASES[-1]}/queen" python_tests tests/python/storage/test_tier*.py
+    QUEEN_TEST_BUDGET=1 QUEEN_TEST_LONG=0 broker_tests
+    QUEEN_TEST_BUDGET=1 durability kill --store sqlite --rounds 10
+    QUEEN_TEST_BUDGET=1 durability kill --store postgres --rounds 10
 }
 
-full_spool() {
+full_shards() {
     build_all
-    python_tests --timeout $((2 * HANGS_AFTER_S)) tests/python/durable/test_spool.py
-    python_tests tests/python/durable/test_read_memory.py -k spooled
+    QUEEN_DATA_SHARDS=64 QUEEN_TEST_LONG=0 broker_tests
 }
 
-full_encryption() {
-    build_older "${RELEASES[1]}"
-    build_all
-    QUEEN_BEFORE_FACADE_BIN="$TARGET/older/${RELEASES[1]}/queen" python_tests tests/python/storage/test_encryption*.py
-}
-
-full_timers() {
-    build_all
-    python_tests tests/python/durable/test_{timer*,lock*}.py
-}
-
-full_jobs() {
-    build_older "${RELEASES[2]}"
-    build_all
-    shorten_path
-    QUEEN_BEFORE_USERS_BIN="$TARGET/older/${RELEASES[2]}/queen" python_tests -n 2 tests/python/jobs
-}
-
-full_leases() {
-    need_kafka_clients
-    build_older "${RELEASES[-1]}"
-    build_all
-    shorten_path
-    QUEEN_LAST_RELEASE_BIN="$TARGET/older/${RELEASES[-1]}/queen" \
-        python_tests --timeout 0 tests/python/{jobs/test_jobs_message_*,kafka/test_kafka_share_*,storage/test_stored_spans}.py \
-        tests/python/storage/test_upgrade.py::test_the_last_release_shares_cursors_until_leases_per_message_are_on
-}
-
-full_answers() {
-    build_broker
-    "$PYTHON" -m tests.answers --broker "$TARGET/quick/queen" --queen-engine "$(engine)"
-}
-
-full_api() {
-    build_broker
-    [[ -x "$TARGET/python/bin/schemathesis" ]] || "$PYTHON" -m pip install --quiet "schemathesis==4.*"
-    (
-        start_broker
-        PYTHONPATH=. SCHEMATHESIS_HOOKS=tests.api.hooks "$TARGET/python/bin/schemathesis" run "http://$address/openapi.json" \
-            --checks status_code_conformance,content_type_conformance,response_schema_conformance \
-            --phases examples,coverage,fuzzing --max-examples 50 --generation-database none --warnings off
-    )
-}
-
-full_operator() {
-    need_packages man-db zsh fish
-    build_older "${RELEASES[0]}"
-    build_all
-    QUEEN_OLDER_BIN="$TARGET/older/${RELEASES[0]}/queen" python_tests -n 2 tests/python/operator/test_{command*,sla*,slow}.py \
-        tests/python/storage/test_restore.py
-}
-
-full_loadgen() {
-    need_packages redis-server
-    cargo build -p queen -p loadgen --release
-    QUEEN_BIN="$TARGET/release/queen" python_tests tests/python/operator/test_loadgen*.py
-    perf/capacity --broker "$TARGET/release/queen" --loadgen "$TARGET/release/loadgen" --p99 250ms --duration 3s
-}
-
-full_page() {
-    need_packages chromium
-    "$PYTHON" -m pip install --quiet --disable-pip-version-check "playwright==1.*"
-    build_older "${RELEASES[3]}"
-    build_all
-    QUEEN_LAST_RELEASE_BIN="$TARGET/older/${RELEASES[3]}/queen" python_tests tests/python/operator/test_{live,page*}.py
-}
-
-full_boards() {
-    need_packages prometheus
-    build_all
-    python_tests tests/python/operator/test_boards.py
-}
-
-full_package() {
-    need_packages binutils debhelper debootstrap git iproute2 lintian runc strace systemd-container
-    ./release
-    QUEEN_RELEASE_DIR="$TARGET/packages" QUEEN_BIN="$TARGET/packaged/queen" \
-        python_tests --timeout 0 tests/python/operator/test_{package*,notify}.py
-}
-
-full_rembus() {
-    build_broker
-    # Brokers of the published package keep their tables in a DuckLake, and would download its extension.
-    "$PYTHON" -m pip install --quiet --disable-pip-version-check duckdb==1.5.5 duckdb-extension-ducklake==1.5.5
-    python_tests --timeout 0 -n 4 tests/python/{,rembus/}test_rembus*.py
-}
-
-# A directory of its own, so that the default build's programs stay as they are.
-full_glommio() {
-    local directory="$TARGET/glommio" entry name skip=() deselect=()
-    local flags=(--features glommio --profile quick --target-dir "$directory")
-    need_debian git
-    shorten_path
-    for entry in "${NOT_ON_GLOMMIO[@]}"; do
-        echo "left out: $entry"
-        name=${entry#* } name=${name%%: *}
-        case $entry in
-        broker*) skip+=(--skip "$name") ;;
-        python*) deselect+=(--deselect "$name") ;;
-        esac
-    done
-    cargo clippy -p queen-runtime --all-targets "${flags[@]}" -- -D warnings
-    cargo test -p queen-runtime "${flags[@]}" --lib --test rt
-    cargo test -p queen -p queen-store "${flags[@]}" --test backends -- --include-ignored sqlite
-    cargo test "${flags[@]}" --test broker -- "${skip[@]}"
-    run_ignored "./test --all" "${flags[@]}"
-    run_ignored "./test --full glommio" "${flags[@]}"
-    QUEEN_BIN="$directory/quick/queen" python_tests -n 4 -m "not full" "${deselect[@]}" tests/python
-}
-
-full_kafka() {
-    need_kafka_clients
-    build_older "${RELEASES[0]}"
-    build_older "${RELEASES[1]}"
-    build_broker
-    QUEEN_OLDER_BIN="$TARGET/older/${RELEASES[0]}/queen" \
-        QUEEN_BEFORE_FACADE_BIN="$TARGET/older/${RELEASES[1]}/queen" \
-        python_tests --timeout 0 -n 4 --dist worksteal tests/python/{,kafka/,facade/}test_kafka*.py
-}
-
-full_access() {
-    need_kafka_clients
-    build_older "${RELEASES[2]}"
-    build_broker
-    QUEEN_BEFORE_USERS_BIN="$TARGET/older/${RELEASES[2]}/queen" python_tests --timeout 0 -n 2 tests/python/access
+full_simulation() {
+    build_rust --profile quick --test simulation --test group
+    QUEEN_SIM_RUNS=25000 run_program shards/lib/ephemeral/tests/simulation --nocapture --skip partitions_move
+    QUEEN_SIM_RUNS=6250 run_program shards/lib/ephemeral/tests/simulation --nocapture partitions_move
+    QUEEN_SIM_RUNS=10000 run_program shards/lib/log/tests/simulation --skip compaction:: --skip timers:: --skip jobs::
+    QUEEN_SIM_RUNS=500 run_program shards/lib/log/tests/simulation compaction:: timers:: jobs::
+    QUEEN_SIM_RUNS=1000 run_program shards/store/tests/simulation
+    QUEEN_SIM_RUNS=20000 run_program shards/lib/kafka/tests/group simulation
+    QUEEN_SIM_RUNS=600 run_program shards/lib/cluster/tests/simulation --nocapture --skip only_crashes
+    QUEEN_SIM_RUNS=1000 run_program shards/lib/cluster/tests/simulation --nocapture only_crashes
 }
 
 full_fuzz() {
@@ -402,4 +229,183 @@ full_fuzz() {
         say "fuzz $target"
         cargo fuzz run --features libfuzzer "$target" -- -max_total_time="${QUEEN_FUZZ_S:-120}" -rss_limit_mb=4096
     done
+}
+
+full_kill() {
+    build_all
+    durability kill --store sqlite --rounds 200
+    durability kill --store postgres --rounds 200
+    durability terminate --cuts 500
+    durability two-brokers
+    durability standby
+    QUEEN_TEST_CONTENTION_S=300 broker_tests --include-ignored database::transactions::
+}
+
+full_upgrade() {
+    need_older "${!RELEASES[@]}"
+    build_all
+    local release store
+    for release in "${RELEASES[@]}"; do
+        say "upgrade from $release"
+        for store in postgres sqlite; do
+            durability upgrade --older "$TARGET/older/$release/queen" --store "$store"
+        done
+    done
+    long_python_tests upgrade
+}
+
+full_storage() {
+    need_packages btrfs-progs xfsprogs
+    need_kafka_clients
+    need_older 1
+    build_all
+    local suite=(cargo test --workspace --profile quick --test backends -- --include-ignored)
+    "${suite[@]}"
+    QUEEN_TEST_EPOLL=1 "${suite[@]}" sqlite
+    TMPDIR=/dev/shm "${suite[@]}" sqlite
+    long_python_tests storage --timeout 0 -n 2 --dist worksteal
+}
+
+full_tier() {
+    need_seaweedfs
+    need_older -1
+    build_all
+    long_python_tests tier
+}
+
+full_durable() {
+    need_older 2
+    build_all
+    long_python_tests durable --timeout $((2 * HANGS_AFTER_S)) -n 2
+}
+
+full_leases() {
+    need_kafka_clients
+    build_all
+    long_python_tests leases --timeout 0
+}
+
+full_cluster() {
+    build_all
+    QUEEN_STOPS_ROUNDS=50 broker_tests --include-ignored mesh::stops::
+    # The tests of test_changes.py have no mark, and take their sizes from QUEEN_TEST_LONG.
+    long_python_tests cluster -m "" -k "full or test_changes.py"
+}
+
+full_faults() {
+    # These keep the cores busy, and more of them at once would make the store miss its deadlines.
+    RUST_TEST_THREADS=2 run_ignored "./test --full faults" --profile quick
+    QUEEN_TEST_ROUNDS=1000 broker_tests --include-ignored operators::a_new_limit_counts
+}
+
+# A faster broker has more requests in memory at once.
+full_crowd() {
+    run_ignored "./test --full crowd" --release
+}
+
+full_access() {
+    need_kafka_clients
+    need_older 2
+    build_all
+    long_python_tests access --timeout 0 -n 2
+}
+
+full_answers() {
+    # Where perf/compare has it too.
+    export QUEEN_ENGINE="$TARGET/peers/bin/queen"
+    [[ -x $QUEEN_ENGINE ]] || cargo install --quiet --root "$TARGET/peers" --version 1.3.0 queen-engine
+    build_all
+    "$PYTHON" -m tests.answers --broker "$QUEEN_BIN" --queen-engine "$QUEEN_ENGINE"
+    run_ignored "./test --full answers" --profile quick
+}
+
+full_api() {
+    build_all
+    tests/live_client "$QUEEN_BIN" --store sqlite --all-forms
+    tests/live_client "$QUEEN_BIN" --store postgres --all-forms
+    [[ -x "$TARGET/python/bin/schemathesis" ]] || "$PYTHON" -m pip install --quiet "schemathesis==4.*"
+    (
+        start_broker
+        PYTHONPATH=. SCHEMATHESIS_HOOKS=tests.api.hooks "$TARGET/python/bin/schemathesis" run "http://$address/openapi.json" \
+            --checks status_code_conformance,content_type_conformance,response_schema_conformance \
+            --phases examples,coverage,fuzzing --max-examples 50 --generation-database none --warnings off
+    )
+}
+
+full_operator() {
+    need_packages man-db zsh fish
+    need_older 0
+    build_all
+    long_python_tests operator -n 2
+}
+
+full_page() {
+    need_browser
+    need_older -1
+    build_all
+    long_python_tests page
+}
+
+full_boards() {
+    need_packages prometheus
+    build_all
+    long_python_tests boards
+}
+
+full_package() {
+    need_packages binutils debhelper debootstrap git iproute2 lintian runc strace systemd-container
+    ./release
+    # Also the tests without the mark, since this is another program than that of --all.
+    QUEEN_RELEASE_DIR="$TARGET/packages" QUEEN_BIN="$TARGET/packaged/queen" long_python_tests package --timeout 0 -m ""
+}
+
+full_rembus() {
+    build_all
+    # Brokers of the published package keep their tables in a DuckLake, and would download its extension.
+    "$PYTHON" -m pip install --quiet --disable-pip-version-check duckdb==1.5.5 duckdb-extension-ducklake==1.5.5
+    long_python_tests rembus --timeout 0 -n 4
+}
+
+# A directory of its own, so that the default build's programs stay as they are.
+full_glommio() {
+    local directory="$TARGET/glommio" entry name skip=() deselect=()
+    local flags=(--features glommio --profile quick --target-dir "$directory")
+    for entry in "${NOT_ON_GLOMMIO[@]}"; do
+        echo "left out: $entry"
+        name=${entry#* } name=${name%%: *}
+        case $entry in
+        broker*) skip+=(--skip "$name") ;;
+        python*) deselect+=(--deselect "$name") ;;
+        esac
+    done
+    cargo clippy -p queen-runtime --all-targets "${flags[@]}" -- -D warnings
+    cargo test -p queen-runtime "${flags[@]}" --lib --test rt
+    cargo build --workspace --bins --examples "${flags[@]}"
+    cargo test --workspace "${flags[@]}" --test backends -- --include-ignored sqlite
+    cargo test --workspace "${flags[@]}" --test broker -- "${skip[@]}"
+    run_ignored "./test --all" "${flags[@]}"
+    run_ignored "./test --full glommio" "${flags[@]}"
+    QUEEN_BIN="$directory/quick/queen" python_tests -n 4 -m "not full" "${deselect[@]}" tests/python
+}
+
+full_kafka() {
+    need_kafka_clients
+    need_older 0 1
+    build_all
+    long_python_tests kafka --timeout 0 -n 4 --dist worksteal
+}
+
+# Emulation is slow enough with the fastest build.
+full_kernels() {
+    need_packages binutils cpio e2fsprogs qemu-system-x86 valgrind xfsprogs
+    build_release
+    long_python_tests kernels
+    "$PYTHON" -m tests.kernels --broker "$QUEEN_BIN" --keep "$TARGET/kernels"
+}
+
+full_loadgen() {
+    need_packages redis-server
+    build_release
+    long_python_tests loadgen
+    perf/capacity --broker "$QUEEN_BIN" --loadgen "$TARGET/release/loadgen" --p99 250ms --duration 3s
 }

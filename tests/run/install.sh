@@ -81,6 +81,11 @@ need_seaweedfs() {
     "${command[@]}" || fail "could not install SeaweedFS; run: ${command[*]}"
 }
 
+need_browser() {
+    need_packages chromium
+    "$PYTHON" -m pip install --quiet --disable-pip-version-check "playwright==1.*"
+}
+
 need_kafka_clients() {
     # From 1.21 on, Go fetches the newer toolchain that franz-go needs. Debian 12 has an older one.
     command -v go >/dev/null || fail "go is missing: install Go 1.21 or newer from https://go.dev/dl"

@@ -54,7 +54,8 @@ rust_jobs() {
             case "$source: $reason" in
             *"./test --all" | tests/client/*": ") its_tier=rest ;;
             *": ") its_tier=basic ;;
-            tests/broker:*"./test --full faults" | tests/broker:*"./test --full crowd" | tests/broker:*"./test --full glommio") its_tier=full ;;
+            tests/broker:*"./test --full faults" | tests/broker:*"./test --full crowd") its_tier=full ;;
+            tests/broker:*"./test --full answers" | tests/broker:*"./test --full glommio") its_tier=full ;;
             shards/store/tests/backends:*"./test --full storage") its_tier=full ;;
             *) fail "no command runs the ignored test $name of $source: $reason" ;;
             esac

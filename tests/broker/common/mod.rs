@@ -37,11 +37,16 @@ fn raise_open_file_limit() -> Option<u64> {
     maximum
 }
 
-/// Holds the broker to a time that the documentation promises, but only in the benchmark perf/time-limits.
+/// Whether bounds on time are enforced. `./test --full timed` does that, for the modules that `full_timed` names.
+pub fn is_timed() -> bool {
+    std::env::var_os("QUEEN_TEST_TIMED").is_some()
+}
+
+/// Holds the broker to a time that the documentation promises, if [`is_timed`].
 #[track_caller]
 pub fn judge_time(since: Instant, promised: Duration) {
     let took = since.elapsed();
-    assert!(took < promised || std::env::var_os("QUEEN_TEST_TIMED").is_none(), "{took:?} instead of {promised:?}");
+    assert!(took < promised || !is_timed(), "{took:?} instead of {promised:?}");
 }
 
 /// The arguments with which this program runs only the calling test.

@@ -1,4 +1,4 @@
-//! A published queen-engine as a peer. Both sides understand each other's frames. `./test --full engine` installs one
+//! A published queen-engine as a peer. Both sides understand each other's frames. `./test --full answers` installs one
 //! and passes its path in QUEEN_ENGINE.
 
 use std::{
@@ -26,7 +26,7 @@ impl Engine {
     /// Starts an engine on its own database. It accepts peers on `mesh_port` and connects to `peer`.
     fn start(mesh_port: u16, peer: u16, secret: &str) -> Self {
         let program =
-            std::env::var_os("QUEEN_ENGINE").expect("QUEEN_ENGINE names the program: see ./test --full engine");
+            std::env::var_os("QUEEN_ENGINE").expect("QUEEN_ENGINE names the program: see ./test --full answers");
         let url = database();
         // postgres://user:password@host:port/database
         let parts: Vec<_> = url["postgres://".len()..].split([':', '@', '/']).collect();
@@ -80,6 +80,7 @@ impl Drop for Engine {
 const LEGACY: (&str, &str) = ("QUEEN_MESH_LEGACY_HELLO", "true");
 
 #[test]
+#[ignore = "needs queen-engine: ./test --full answers"]
 fn with_the_same_secret_both_sides_list_each_other_as_alive() {
     let ports = [free_port(), free_port()];
     let ours =
@@ -95,6 +96,7 @@ fn with_the_same_secret_both_sides_list_each_other_as_alive() {
 }
 
 #[test]
+#[ignore = "needs queen-engine: ./test --full answers"]
 fn with_different_secrets_both_sides_count_failed_handshakes() {
     let ports = [free_port(), free_port()];
     let ours =
@@ -107,6 +109,7 @@ fn with_different_secrets_both_sides_count_failed_handshakes() {
 }
 
 #[test]
+#[ignore = "needs queen-engine: ./test --full answers"]
 fn both_sides_wake_each_other_and_the_engine_follows_our_switches() {
     let (ports, store) = ([free_port(), free_port()], database());
     let store = [("DATABASE_URL", &*store), ("POP_WAIT_MAX_INTERVAL_MS", "60000")];

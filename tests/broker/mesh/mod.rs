@@ -6,7 +6,6 @@ mod balancer;
 pub mod cluster;
 mod committing;
 mod declarations;
-#[cfg(feature = "engine-peer")]
 mod engine;
 mod example;
 mod failover;
