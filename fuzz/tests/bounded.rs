@@ -873,3 +873,11 @@ fn broker_answers() {
         &[b"\r\n", b" ", b"0", b"-1", b"18446744073709551615", b"{", b"}", b"\"", b"\"payload\":", b","],
     );
 }
+
+#[test]
+fn a_compacted_row_that_is_accepted_can_be_compacted_again() {
+    // Two runs of one message each, with a hole between them. The second has a horizon.
+    let index: &[u8] = b"\x02\0\x02\x0a\x05\x03\x02\x04\0\0\0\0\0\0\0\0\0";
+    let records: &[u8] = b"\0\x011\0\x02{}";
+    run(queen_fuzz::compacted, &[&[b"\x02", index, records].concat()], &[b"\0", b"\x01", b"\x02", b"\x7f", b"\xff"]);
+}
