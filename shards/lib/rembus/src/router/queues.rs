@@ -362,6 +362,12 @@ impl<H: Host> Router<H> {
             }
         }
         let peer = &self.peers[key];
+        if !peer.is_broker
+            && topics.iter().any(|(topic, since)| matches!(since, Since::Missed(_)) && pattern::is_pattern(topic))
+        {
+            let warning = format!("{} gets no replay of a pattern: subscribe to each topic instead", self.label(key));
+            self.output.push(Output::Warning(warning.into()));
+        }
         let (tenant, name) = (&peer.tenant, self.subscriber_name(key));
         let shares_store = peer.store.is_some() && peer.store == self.store;
         // A broker stands for all its components, and others among them may still subscribe durably. A link without

@@ -204,3 +204,13 @@ fn a_direct_call_finds_the_members_of_a_group_and_no_others() {
     };
     assert_eq!([call("g"), call("g"), call("f")], [[member], [member], [caller]]);
 }
+
+#[test]
+fn a_request_to_replay_a_pattern_is_logged() {
+    let mut broker = Broker::new(config("broker", 1));
+    let component = broker.join("component", None);
+    for (topic, replay_ns, is_logged) in [("house/*", 9, true), ("house/*", 0, false), ("house/door", 9, false)] {
+        let outputs = broker.command(component, "subscribe", topic, &[("msg_from", &[replay_ns])]);
+        assert_eq!(outputs.iter().any(|output| matches!(output, Output::Warning(_))), is_logged, "{topic} {replay_ns}");
+    }
+}
