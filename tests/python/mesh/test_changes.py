@@ -14,6 +14,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from command import Cli
 from conftest import TIMEOUT_S, Broker, eventually, free_ports
 from mesh_nodes import PATIENT
 
@@ -205,6 +206,8 @@ def test_a_broker_that_nobody_lists_is_not_ready(four):
     fourth.start(QUEEN_MESH_PEERS=listing(four), QUEEN_SYNC_SECRET="old")
     eventually("the cause", lambda: "do not connect to this one" in "".join(fourth.log))
     eventually("the refusal", lambda: fourth.ask("/readyz")[0] == 503)
+    check = Cli(fourth.broker.url).start
+    eventually("the check's warning", lambda: b"other brokers" in check("check", "health").communicate()[0])
     wait_for_members(nodes)
 
 
