@@ -90,14 +90,9 @@ fn default_with_unit(row: &Setting) -> String {
 
 /// The other names of a setting in brackets, each between `quote`s; nothing when there are none.
 fn aliases(row: &Setting, quote: &str) -> String {
-    if let Some(file) = secret_file::variable_of(row.name) {
-        return format!(" (or a file in {quote}{file}{quote})");
-    }
-    if row.aliases.is_empty() {
-        return String::new();
-    }
-    let names: Vec<_> = row.aliases.iter().map(|name| format!("{quote}{name}{quote}")).collect();
-    format!(" (or {})", names.join(", "))
+    let file = secret_file::variable_of(row.name).map(|file| format!("a file in {quote}{file}{quote}"));
+    let names: Vec<_> = row.aliases.iter().map(|name| format!("{quote}{name}{quote}")).chain(file).collect();
+    if names.is_empty() { String::new() } else { format!(" (or {})", names.join(", or ")) }
 }
 
 #[cfg(test)]

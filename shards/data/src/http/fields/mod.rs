@@ -579,6 +579,11 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
             field("retentionSeconds", Integer(0), "The age at which a message is removed."),
             field("completedRetentionSeconds", Integer(0), "The age at which a consumed message is removed."),
             field(
+                "maxWaitTimeSeconds",
+                Integer(0),
+                "The age at which a message is removed, even without `retentionEnabled`. 0, the default, keeps it.",
+            ),
+            field(
                 "retentionBytes",
                 Integer(0),
                 "A size limit in bytes for each partition. Above it the oldest messages are deleted, even unread ones. The default is 0, for no limit.",
@@ -589,6 +594,7 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
                 Boolean,
                 "Whether pushes, pops and acks are answered before the disk has them. A power failure or a crash of PostgreSQL then loses the newest. It is the topic config `write.caching`, and false by default.",
             ),
+            field("encryptionEnabled", Boolean, "Whether payloads are encrypted at rest; false by default."),
             field(
                 "directWrites",
                 Boolean,
@@ -628,8 +634,7 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
                 "Kafka's topic configs to set, or with `null` to remove. Retention follows them, unless the call names it too.",
             ),
         ]),
-        "The options to change; `null` resets one. Besides those below, `encryptionEnabled` encrypts payloads at \
-         rest, and `maxWaitTimeSeconds` removes messages of that age, even without `retentionEnabled`.",
+        "The options to change; `null` resets one.",
     ),
 ];
 
