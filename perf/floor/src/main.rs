@@ -1,10 +1,8 @@
 //! The floor: the smallest possible server on this runtime, as a baseline for the broker.
 //!
-//! It has two modes. With [`recorded`] answers it moves the same bytes as the broker, so the difference in cost is the
-//! work of the broker. As an [`echo`] it does not even look for the end of a request, so its cost is that of the kernel
-//! and the runtime. Only `perf/compare` and `perf/compare-floor` should connect to it.
+//! With its [`recorded`] answers it moves the same bytes as the broker, so the difference in cost is the work of the
+//! broker. Only `perf/compare` should connect to it.
 
-mod echo;
 mod recorded;
 
 use std::{
@@ -25,19 +23,13 @@ use recorded::Answers;
 static ALLOCATOR: MiMalloc = MiMalloc;
 
 const USAGE: &str = "\
-usage: floor --port PORT [--cpu CPU] --answers DIR   sends the recorded answers in the files push, push-batch and pop
-       floor --port PORT [--cpu CPU] --echo          sends back the bytes of each read";
+usage: floor --port PORT [--cpu CPU] --answers DIR   sends the recorded answers in the files push, push-batch and pop";
 
-/// The port to listen on, the core to run on (any, if not set), and the source of the answers.
+/// The port to listen on, the core to run on (any, if not set), and the directory of the answers.
 struct Arguments {
     port: u16,
     cpu: Option<usize>,
-    answers: AnswerSource,
-}
-
-enum AnswerSource {
-    Dir(PathBuf),
-    Echo,
+    answers: PathBuf,
 }
 
 impl Arguments {
@@ -45,8 +37,7 @@ impl Arguments {
         let (mut port, mut cpu, mut answers) = (None, None, None);
         while let Some(word) = words.next() {
             match word.as_str() {
-                "--echo" => answers = Some(AnswerSource::Echo),
-                "--answers" => answers = Some(AnswerSource::Dir(PathBuf::from(words.next()?))),
+                "--answers" => answers = Some(PathBuf::from(words.next()?)),
                 "--port" => port = Some(words.next()?.parse().ok()?),
                 "--cpu" => cpu = Some(words.next()?.parse().ok()?),
                 _ => return None,
@@ -56,41 +47,25 @@ impl Arguments {
     }
 }
 
-/// How connections are served.
-#[derive(Clone)]
-enum Service {
-    Recorded(Rc<Answers>),
-    Echo,
-}
-
-async fn listen(address: SocketAddr, service: Service) -> io::Result<()> {
+async fn listen(address: SocketAddr, answers: Rc<Answers>) -> io::Result<()> {
     let listener = TcpListener::bind(address)?;
     println!("listening on {address}");
     loop {
         let stream = listener.accept().await?;
-        let service = service.clone();
+        let answers = Rc::clone(&answers);
         spawn_local(async move {
             // A connection that fails does not affect the others.
-            let _ = match service {
-                Service::Recorded(answers) => recorded::serve(stream, &answers).await,
-                Service::Echo => echo::serve(stream).await,
-            };
+            let _ = recorded::serve(stream, &answers).await;
         })
         .detach();
     }
 }
 
 fn run(arguments: Arguments) -> Result<(), Box<dyn std::error::Error>> {
-    let answers = match arguments.answers {
-        AnswerSource::Dir(dir) => Some(Answers::read(&dir)?),
-        AnswerSource::Echo => None,
-    };
+    let answers = Answers::read(&arguments.answers)?;
     let reserved = reserve_port(SocketAddr::from((Ipv4Addr::LOCALHOST, arguments.port)))?;
     let address = reserved.address();
-    let serve = move || {
-        let service = answers.map_or(Service::Echo, |answers| Service::Recorded(Rc::new(answers)));
-        listen(address, service)
-    };
+    let serve = move || listen(address, Rc::new(answers));
     Executor::spawn("floor", ExecutorOptions { cpu: arguments.cpu, ..ExecutorOptions::default() }, serve)?.join()??;
     Ok(())
 }
