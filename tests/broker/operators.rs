@@ -389,9 +389,13 @@ fn the_rate_limit_of_a_tenant_applies_across_all_shards() {
     // A push larger than the burst is accepted when nothing is owed. This one takes an hour to pay off, on every shard.
     grant(&mut clients[0], ONE, &json!({ "maxMsgsPerSec": 1 }));
     let started = Instant::now();
-    eventually("the new rate", || (push(&mut clients[0], ONE, 0, 3_601).status == 201).then_some(()));
-    for n in 0..20 {
-        let answer = push(&mut clients[n % 8], ONE, n, 1);
+    // Each shard cancels the debt once, when it learns of the new rate, and one may do so after this push.
+    let refusals = eventually("the debt on every shard", || {
+        (push(&mut clients[0], ONE, 0, 3_601).status == 201).then_some(())?;
+        let answers = (0..20).map(|n| push(&mut clients[n % 8], ONE, n, 1));
+        answers.map(|answer| (answer.status != 201).then_some(answer)).collect::<Option<Vec<_>>>()
+    });
+    for answer in refusals {
         assert_eq!(answer.failure(), (429, "rate_limited".to_owned()));
         let owed_s: u64 = answer.header("retry-after").and_then(|after| after.parse().ok()).expect("a Retry-After");
         assert!((3_599 - started.elapsed().as_secs()..=3_601).contains(&owed_s), "{owed_s} s");
