@@ -111,8 +111,9 @@ class Broker:
             health = self.get("/health")
         except OSError:
             return False
-        # On a full disk it is as healthy as it gets.
-        return health["status"] == "healthy" or health.get("database") == "full"
+        # On a full disk, or if its peers do not list it, it is as healthy as it gets.
+        is_unlisted = health.get("database") == "connected" and "do not list" in str(health.get("degraded"))
+        return health["status"] == "healthy" or health.get("database") == "full" or is_unlisted
 
     def _read_log(self):
         for line in self._process.stderr:

@@ -123,6 +123,7 @@ impl Membership {
             members: vec![Member::new(&me.server_id, &me.http_addr, me.epoch)],
             me: me.server_id.as_str().into(),
             is_starting: peers > 0,
+            is_unlisted: false,
             leaving: Vec::new(),
             requires_users: false,
         };
@@ -342,9 +343,9 @@ impl Membership {
         let (peers, heard) = (self.listing(&present), present.len());
         self.add_reported(&mut present, requires_users, now_ms);
         self.startup.advance(self.contacts(&present, requires_users, now_ms), now_ms);
-        let is_starting = !self.startup.is_serving();
+        let (is_starting, is_unlisted) = (!self.startup.is_serving(), self.startup == Startup::Unlisted);
         let is_complete = !is_starting && present.len() == heard;
-        self.view = View { peers, is_complete, is_unlisted: self.startup == Startup::Unlisted };
+        self.view = View { peers, is_complete, is_unlisted };
         let (leaving, staying): (Vec<_>, Vec<_>) = present.into_iter().partition(|one| one.is_leaving);
         let mut members: Vec<_> = staying.into_iter().map(|one| one.member).collect();
         if !(self.is_leaving || (requires_users && self.me.lacks_users)) {
@@ -352,7 +353,9 @@ impl Membership {
         }
         members.sort_by(|one, other| one.id.cmp(&other.id));
         let last = &mut self.snapshot;
-        if last.members == members && last.is_starting == is_starting && last.requires_users == requires_users {
+        if last.members == members
+            && (last.is_starting, last.is_unlisted, last.requires_users) == (is_starting, is_unlisted, requires_users)
+        {
             return None;
         }
         *last = Members {
@@ -360,6 +363,7 @@ impl Membership {
             members,
             me: Arc::clone(&last.me),
             is_starting,
+            is_unlisted,
             leaving: leaving.into_iter().map(|one| one.member).collect(),
             requires_users,
         };

@@ -207,7 +207,7 @@ def test_a_broker_that_nobody_lists_is_not_ready(four):
     eventually("the cause", lambda: "do not connect to this one" in "".join(fourth.log))
     eventually("the refusal", lambda: fourth.ask("/readyz")[0] == 503)
     check = Cli(fourth.broker.url).start
-    eventually("the check's warning", lambda: b"other brokers" in check("check", "health").communicate()[0])
+    eventually("the cause in its health", lambda: b"other brokers do not list" in check("check", "health").communicate()[0])
     wait_for_members(nodes)
 
 

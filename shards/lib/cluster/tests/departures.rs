@@ -17,6 +17,7 @@ fn members(ids: &[&str], epoch: u64) -> Members {
         members: ids.iter().map(member).collect(),
         me: "me".into(),
         is_starting: false,
+        is_unlisted: false,
         requires_users: false,
         leaving: Vec::new(),
     }

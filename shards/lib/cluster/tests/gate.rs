@@ -15,6 +15,7 @@ fn members(ids: &[&str]) -> Members {
         members: ids.iter().map(member).collect(),
         me: "me".into(),
         is_starting: false,
+        is_unlisted: false,
         requires_users: false,
         leaving: Vec::new(),
     }

@@ -74,6 +74,8 @@ pub struct Members {
     pub me: Arc<str>,
     /// This node has not heard from every peer yet, and does not serve its own partitions.
     pub is_starting: bool,
+    /// It will not finish starting until the other nodes list it and reach it.
+    pub is_unlisted: bool,
     /// The nodes that were leaving at that moment. They own nothing, but may still hold partitions.
     pub leaving: Vec<Member>,
     /// Some node has users, rules or client quotas. Those without `QUEEN_USERS` then count as leaving, and their clients are
@@ -140,6 +142,7 @@ mod tests {
             members: ids.iter().map(|id| Member::new(id, "http://127.0.0.1:1", 1)).collect(),
             me: "queen-1".into(),
             is_starting: false,
+            is_unlisted: false,
             requires_users: false,
             leaving: Vec::new(),
         }

@@ -96,9 +96,9 @@ impl Edge {
             Some(&[
                 "ephemeral queues are refused: another broker has users or rules, and this one lacks QUEEN_USERS=true",
             ])
-        } else if matches!(self.node.phase(), Phase::Serving)
-            && self.mesh.members().as_ref().is_some_and(|members| members.is_starting)
-        {
+        } else if self.mesh.members().as_ref().is_some_and(|members| {
+            members.is_unlisted || members.is_starting && matches!(self.node.phase(), Phase::Serving)
+        }) {
             Some(&["ephemeral queues are refused: the other brokers do not list this one, or cannot reach it"])
         } else {
             None

@@ -200,8 +200,6 @@ struct Liveness {
 }
 
 fn health(client: &Client, members_min: Option<u64>) -> Result<Verdict> {
-    /// A normal start waits two seconds for peers.
-    const START_MAX_S: u64 = 5;
     let started = Instant::now();
     let health = Health::of(client)?;
     let mut metrics = vec![Metric::new("time", "s").at(started.elapsed().as_micros() as f64 / 1e6)];
@@ -230,10 +228,6 @@ fn health(client: &Client, members_min: Option<u64>) -> Result<Verdict> {
     }
     if live["maintenance"]["push"] == true || live["maintenance"]["pop"] == true {
         warnings.push(format!("maintenance is {}", maintenance_text(&live["maintenance"])));
-    }
-    if live["uptimeSeconds"].as_u64() >= Some(START_MAX_S) && client.probe::<Value>("/readyz")?["status"] == "starting"
-    {
-        warnings.push("it is still starting: check that the other brokers list it and can reach it".to_owned());
     }
     warnings.append(&mut crate::status::warnings(&live));
     let (state, summary) = match warnings.as_slice() {
