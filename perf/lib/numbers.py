@@ -34,8 +34,11 @@ class Ratio:
         """Whether the range includes 1, so that the rounds do not tell the sides apart."""
         return self.smallest <= 1 <= self.largest
 
+    def bounds_text(self, digits: int = 2) -> str:
+        return f"{self.smallest:.{digits}f} to {self.largest:.{digits}f}"
+
     def range_text(self, digits: int = 2) -> str:
-        return f"({self.smallest:.{digits}f} to {self.largest:.{digits}f}{', level' if self.is_level else ''})"
+        return f"({self.bounds_text(digits)}{', level' if self.is_level else ''})"
 
     def __str__(self):
         return f"{self.median:.2f} {self.range_text()}"

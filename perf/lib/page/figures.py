@@ -69,8 +69,7 @@ def times(ratio: Ratio) -> str:
 
 def factor(ratio: Ratio) -> str:
     """A ratio in a sentence, between "is" and "that of"."""
-    spread = f"{ratio.smallest:.2f} to {ratio.largest:.2f}"
-    return f"level ({spread} times) with" if ratio.is_level else f"{ratio.median:.2f} ({spread}) times"
+    return f"level ({ratio.bounds_text()} times) with" if ratio.is_level else f"{ratio} times"
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
