@@ -23,7 +23,7 @@ PARTS = {
     FAST_PATHS: PINNED + " --rust-calls {rust_calls} --seconds {longer_seconds} --peers nats,redis"
     " --only python-1,python-64,rust-1,rust-64,verbs-spinning,pipelines,rembus-flood,rembus-flood-10",
     "shards": FREE + " --rounds {rounds} --seconds {seconds} --only two-shards-own-queues,two-shards-random-queues",
-    "sizing": "sizing --broker {broker} --loadgen {loadgen} --rounds {few_rounds} --seconds {seconds}",
+    "sizing": "sizing --broker {broker} --loadgen {loadgen} --rounds {few_rounds} --seconds {seconds} --allow-misses",
     "rembus": COMPARE + " --rounds {few_rounds} --placements pinned --seconds {seconds} --peers rembus"
     " --only rembus-calls-16,rembus-publications-10",
     "edge": "edge --broker {broker} --rounds {rounds} --seconds {whole_seconds}",

@@ -19,6 +19,8 @@ from ..row import Bench, Measured, Row
 
 MOVED_PARTITIONS, MOVED_MESSAGES, MESSAGE_BYTES = 32, 100_000, 2000
 MESSAGES_PER_PUSH = 250
+# A stopping broker drops what it has not handed over in this time. A slow machine should miss the goal, but still get a figure.
+GRACE_MS = 50_000
 WAKES = 7
 FORWARDED = "queen_ephemeral_forwarded_total"
 # In this time, a waiting pop's polls of the database become rare.
@@ -56,7 +58,7 @@ def forwarding(bench: Bench) -> Iterator[Measured]:
 
 
 def hand_over(bench: Bench) -> Iterator[Measured]:
-    leaving, staying = started(planned(bench, 2, **LIMITS))
+    leaving, staying = started(planned(bench, 2, QUEEN_SHUTDOWN_GRACE_MS=str(GRACE_MS), **LIMITS))
 
     def push(broker: Broker, partition: str, count: int) -> None:
         messages = [{"payload": "x" * (MESSAGE_BYTES - 2)}] * count
