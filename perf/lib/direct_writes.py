@@ -143,7 +143,7 @@ def compared_p99(bench: Bench, sides: dict[str, Callable[[], float]], ratio_max:
     rounds = [[measure() for measure in sides.values()] for _ in range(bench.rounds)]
     for name, times_ms in zip(sides, zip(*rounds, strict=True), strict=True):
         yield Measured(f"p99 of a small push {name}", statistics.median(times_ms), "ms", rounds=times_ms)
-    yield Measured.ratio("the second over the first", [second / first for first, second in rounds], at_most=ratio_max)
+    yield Measured.ratio("the second p99 over the first", [second / first for first, second in rounds], at_most=ratio_max)
 
 
 def three_brokers(bench: Bench, bucket: Seaweed) -> Iterator[Measured]:
@@ -171,7 +171,7 @@ def costs(bench: Bench, bucket: Seaweed) -> Iterator[Measured]:
 
 def narrow_link(bench: Bench, bucket: Seaweed) -> Iterator[Measured]:
     site = Site(bench, bucket, is_narrow=True)
-    yield Measured("a direct topic, with 5 MB/s to PostgreSQL", site.peak(is_direct=True).mb_per_s, "MB/s", at_least=25)
+    yield Measured("direct: peak with a link of 5 MB/s to PostgreSQL", site.peak(is_direct=True).mb_per_s, "MB/s", at_least=25)
     yield site.fallbacks()
 
 
@@ -186,7 +186,7 @@ def neighbour(bench: Bench, bucket: Seaweed) -> Iterator[Measured]:
     """The bulk topic fits through the link, so its rate is the same on both sides."""
     site = Site(bench, bucket, is_narrow=True)
     sides = {
-        "beside a plain topic of 4 MB/s, with 5 MB/s to PostgreSQL": lambda: site.push_p99_ms(4, is_direct=False),
+        "beside a plain topic of 4 MB/s, with a link of 5 MB/s to PostgreSQL": lambda: site.push_p99_ms(4, is_direct=False),
         "beside the same with direct writes": lambda: site.push_p99_ms(4),
     }
     yield from compared_p99(bench, sides, 0.99)

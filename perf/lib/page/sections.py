@@ -275,7 +275,7 @@ def workers(results: Results) -> Blocks:
     Workers share commits: a job from the backlog takes {cell(results, "workers-backlog", "queen", "commits_each")} commits.
     Twenty workers with the Python client `queen-mq` finish 400 jobs of 100 ms in {took.text(seconds)}, where 2 s is the minimum.
 
-    Java's share consumers take one job per poll, beside Apache Kafka {clients["kafka"]}. These servers ran one after the other.
+    Java's share consumers take one empty job per poll from one partition, beside Apache Kafka {clients["kafka"]}. These servers ran one after the other.
     """
     shares = clients["loads"]["share-1"]
     found = {name: shares[side] for name, side in KAFKA.items() if side in shares}
@@ -297,6 +297,7 @@ def direct_writes(results: Results) -> Blocks:
 
     Kafka producers send batches of 1 MB to a *plain* topic on PostgreSQL, or to one with [direct writes](operate/direct-writes.md).
     The bucket is a SeaweedFS on the same cores, and its CPU time is not counted. Rates and costs are from one run each.
+    For the p99s, it keeps its files in memory and has the lowest priority, and the small pushes are an open loop of 400 per second.
     """
     figures = (Measured(**figure) for figure in results.parts["direct"]["figures"])
     yield table(["", "measured"], ([figure.name, text(figure)] for figure in figures))
@@ -356,7 +357,7 @@ def kafka(results: Results) -> Blocks:
     In batches, the rate of Queen on SQLite is {factor(ours.over(synced))} that of Kafka with syncs.
     It is {factor(ours.over(defaults))} that of Kafka with its defaults.
 
-    - A plain file on this disk takes {disk.text(number)} MB per second, with a sync after each MB. Without syncs, a short run
+    - A plain file on this disk takes {disk.text(megabytes)} per second, with a sync after each MB. Without syncs, a short run
       measures a burst into the page cache.
     - Kafka has its default heap of 1 GiB. It is warmed up, but its JVM may still be compiling during a load's first rounds.
     """
