@@ -52,7 +52,7 @@ need_debian() {
     compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || missing+=(faketime)
     PATH="$PATH:/usr/sbin" command -v pgbouncer >/dev/null || missing+=(pgbouncer)
     PATH="$PATH:/usr/sbin" command -v haproxy >/dev/null || missing+=(haproxy)
-    compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || command -v initdb >/dev/null || missing+=(postgresql)
+    tests/postgres bin &>/dev/null || missing+=(postgresql)
     ((${#missing[@]} == 0)) || install_debian "${missing[@]}"
 }
 
@@ -96,10 +96,9 @@ need_kafka_clients() {
 # Tests call psql and python3 thousands of times. Debian's psql and pyenv's python3 are scripts that take longer to find
 # the program than that takes to run.
 shorten_path() {
-    local initdb links="$TARGET/tools/path"
-    initdb=$(command -v initdb || compgen -G '/usr/lib/postgresql/*/bin/initdb' | sort -V | tail -n 1)
-    initdb=$(readlink -f "$initdb")
+    local psql links="$TARGET/tools/path"
+    psql=$(tests/postgres bin)/psql
     mkdir -p "$links"
-    if [[ -x ${initdb%/*}/psql ]]; then ln -sf "${initdb%/*}/psql" "$links/psql"; fi
+    if [[ -x $psql ]]; then ln -sf "$psql" "$links/psql"; fi
     PATH="$links:$TARGET/python/bin:$PATH"
 }
