@@ -1,11 +1,9 @@
 """Starts the other brokers of a comparison, each on a free port, in memory only, and otherwise with its defaults."""
 
 import contextlib
-import glob
 import json
 import os
 import pathlib
-import pwd
 import shutil
 import signal
 import subprocess
@@ -17,6 +15,8 @@ from .need import (
     install_debian, installed_crate, installed_go_program, installed_python, need_commands, target_dir,
 )
 from .place import ROOT
+
+POSTGRES = ROOT / "tests" / "postgres"
 
 ENGINE_VERSION = "1.3.0"
 
@@ -169,20 +169,17 @@ def first_line(command):
 
 
 def postgres_programs():
-    """The directory of the newest PostgreSQL server programs. Installs them if there are none."""
+    """The directory of PostgreSQL's programs. Installs them if there are none."""
     for attempt in range(2):
-        on_path = shutil.which("initdb")
-        found = [pathlib.Path(on_path).resolve()] if on_path else []
-        found += map(pathlib.Path, glob.glob("/usr/lib/postgresql/*/bin/initdb"))
-        if found:
-            return max(found, key=lambda path: path.parent.parent.name.zfill(4)).parent
+        if found := first_line([POSTGRES, "bin"]):
+            return pathlib.Path(found)
         if attempt == 0:
             install_debian(["postgresql"])
     raise Failed("cannot find PostgreSQL's initdb; run: apt-get install postgresql")
 
 
 def postgres_user():
-    """PostgreSQL refuses to run as root, so root starts it as the user that the Debian package creates."""
+    """The user that tests/postgres runs the server as, if that is not the current one."""
     return "postgres" if os.geteuid() == 0 else None
 
 
@@ -194,34 +191,28 @@ class Postgres:
         self.port = port or 5432
         self.user = postgres_user()
         self.databases = 0
-        programs = postgres_programs()
+        postgres_programs()
         with contextlib.ExitStack() as undo:
             # Not below TMPDIR, which may exceed the length limit of socket paths.
             self.scratch = pathlib.Path(tempfile.mkdtemp(prefix="queen-compare.", dir="/tmp"))
             undo.callback(shutil.rmtree, self.scratch, ignore_errors=True)
             data, self.sockets = self.scratch / "data", self.scratch / "sockets"
-            for directory in (data, self.sockets):
-                directory.mkdir(0o700 if directory == data else 0o755)
-                if self.user:
-                    shutil.chown(directory, self.user)
             self.scratch.chmod(0o755)
-            if primary:
-                create = [programs / "pg_basebackup", "-d", primary, "-R", "--checkpoint=fast"]
-            else:
-                create = [programs / "initdb", "-U", "postgres", "-A", "trust", "-E", "UTF8", "--no-locale"]
-            made = subprocess.run([*create, "-D", data, "--no-sync"], capture_output=True, text=True, cwd="/", **as_user(self.user))
+            made = subprocess.run([POSTGRES, "create", data, *([primary] if primary else [])], capture_output=True, text=True)
             if made.returncode != 0:
-                raise Failed(f"{create[0].name} failed:\n{made.stdout}{made.stderr}")
+                raise Failed(f"tests/postgres create failed:\n{made.stdout}{made.stderr}")
+            self.sockets.mkdir(0o755)
+            shutil.chown(self.sockets, data.stat().st_uid)
             own = [f"listen_addresses={HOST if port else ''}", f"port={self.port}", "max_connections=300"]
             own.append(f"unix_socket_directories={self.sockets}")
-            self.command = [programs / "postgres", "-D", data, *(f"--{setting}" for setting in (*own, *settings))]
+            self.command = [POSTGRES, "exec", "postgres", "-D", data, *(f"--{setting}" for setting in (*own, *settings))]
             self.undo = undo
             self.start()
             self.undo = undo.pop_all()
 
     def start(self) -> None:
         """Starts the server, also after it has exited."""
-        self.server = Child("PostgreSQL", self.command, user=self.user)
+        self.server = Child("PostgreSQL", self.command)
         # Its data is deleted next, so it needs no checkpoint.
         self.undo.callback(self.server.stop, signal.SIGQUIT)
         self.server.wait_until(lambda: "ready to accept" in self.server.output_text())
@@ -256,14 +247,3 @@ class Postgres:
 
     def stop(self):
         self.undo.close()
-
-
-def as_user(user):
-    """The arguments that make `subprocess` run a program as another user."""
-    if user is None:
-        return {}
-    try:
-        pwd.getpwnam(user)
-    except KeyError:
-        raise Failed(f"PostgreSQL needs a user {user}, which does not exist; run: apt-get install postgresql") from None
-    return {"user": user, "group": user, "extra_groups": []}
