@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 from conftest import eventually
+from outages import Postgres
 from timer_site import QUEUE, Site, assert_as_promised, cancel, lateness_s, millisecond_of, now, schedule, time_of
 
 HOUR_MS = 3_600_000
@@ -141,7 +142,7 @@ def test_a_timer_is_either_cancelled_or_delivered(postgres, count, record_proper
 def test_timers_that_came_due_without_the_database_fire_in_order_when_it_is_back(postgres, count, away_s, time_factor):
     node, _ = pair(postgres)
     promises = node.timers([schedule(f"t{n}", 1000 + n * (away_s - 0.5) * 1000 / count) for n in range(count)])
-    with postgres.database_stopped():
+    with Postgres(postgres.url).stopped():
         asked = time.monotonic()
         status, answer = node.send("POST", "/api/v1/timers", [schedule("refused", 0)])
         assert (status, json.loads(answer)["error"]) == (503, "timers_unavailable")

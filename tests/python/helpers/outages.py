@@ -1,14 +1,13 @@
 """Ways to take PostgreSQL away for a while, and a producer that keeps sending through an outage."""
 
 import contextlib
-import os
 import subprocess
 import threading
 import urllib.parse
 from pathlib import Path
 
 from confluent_kafka import Producer
-from conftest import TIMEOUT_S, assert_private, eventually
+from conftest import POSTGRES, TIMEOUT_S, assert_private, eventually
 from kafka_node import WIDTH
 from kafka_wire import TOPIC
 
@@ -34,20 +33,24 @@ class Postgres:
         assert_private(url)
         self.url = url
         self._data = Path(self.run("SHOW data_directory"))
-        self._control_program = Path((self._data / "postmaster.opts").read_text().split()[0]).with_name("pg_ctl")
 
     def run(self, statement):
         command = ["psql", "-qXAt", self.url, "-c", statement]
         return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True, timeout=TIMEOUT_S).stdout.strip()
 
     @contextlib.contextmanager
-    def away(self, node, mode="fast"):
+    def stopped(self, mode="fast"):
         self._control("stop", "-m", mode)
         try:
-            eventually("the broker to notice", lambda: not node.state()["bufferStats"]["dbHealthy"])
             yield
         finally:
-            self._control("start", "-l", self._data / "../log", "-o", f"-p {urllib.parse.urlsplit(self.url).port}")
+            self._start()
+
+    @contextlib.contextmanager
+    def away(self, node, mode="fast"):
+        with self.stopped(mode):
+            eventually("the broker to notice", lambda: not node.state()["bufferStats"]["dbHealthy"])
+            yield
         eventually("the database", lambda: node.state()["bufferStats"]["dbHealthy"])
 
     def make_standby(self):
@@ -59,10 +62,12 @@ class Postgres:
         command = ["psql", "-qX", self.url, "-c", "SELECT pg_promote()"]
         eventually("the promotion", lambda: subprocess.run(command, capture_output=True, check=False).returncode == 0)
 
+    def _start(self):
+        self._control("start", "-l", self._data / "../log", "-o", f"-p {urllib.parse.urlsplit(self.url).port}")
+
     def _control(self, *arguments):
-        owner = {"user": "postgres", "group": "postgres"} if os.geteuid() == 0 else {}
-        command = [self._control_program, "-D", self._data, *arguments]
-        subprocess.run(command, check=True, cwd="/", stdout=subprocess.DEVNULL, timeout=TIMEOUT_S, **owner)
+        command = [POSTGRES, "exec", "pg_ctl", "-D", self._data, *arguments]
+        subprocess.run(command, check=True, stdout=subprocess.DEVNULL, timeout=TIMEOUT_S)
 
 
 class Load:

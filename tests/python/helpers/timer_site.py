@@ -5,15 +5,12 @@ import contextlib
 import datetime
 import http.client
 import json
-import os
 import re
 import sqlite3
 import subprocess
-import urllib.parse
 import uuid
-from pathlib import Path
 
-from conftest import TIMEOUT_S, Broker, assert_private, eventually, free_ports
+from conftest import TIMEOUT_S, Broker, eventually, free_ports
 
 QUEUE = "later"
 MILLISECOND = datetime.timedelta(milliseconds=1)
@@ -121,20 +118,6 @@ class Site:
         with contextlib.closing(sqlite3.connect(self.nodes[0].directory / "queen.db")) as connection:
             connection.executescript(statements.replace("@", ""))
         return None
-
-    @contextlib.contextmanager
-    def database_stopped(self):
-        assert_private(self.url)
-        data = Path(self.sql("SHOW data_directory"))
-        control = [Path(self.sql("SELECT setting FROM pg_config WHERE name = 'BINDIR'")) / "pg_ctl", "-D", data]
-        owner = {"user": "postgres", "group": "postgres"} if os.geteuid() == 0 else {}
-        options = {"cwd": "/", "stdout": subprocess.DEVNULL, "timeout": TIMEOUT_S} | owner
-        subprocess.run([*control, "stop", "-m", "fast"], check=True, **options)
-        try:
-            yield
-        finally:
-            port = urllib.parse.urlsplit(self.url).port
-            subprocess.run([*control, "start", "-l", data / "../log", "-o", f"-p {port}"], check=True, **options)
 
     def close(self):
         for node in self.nodes:

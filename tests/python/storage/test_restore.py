@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 from backups import back_up, backed_up, files, serving, value
 from confluent_kafka import Consumer, TopicPartition
-from conftest import TIMEOUT_S, eventually, fresh_database
+from conftest import POSTGRES, TIMEOUT_S, eventually, fresh_database
 from kafka_batches import batch
 from kafka_epochs import end_of
 from kafka_groups import Group
@@ -84,8 +84,8 @@ def data(template, tmp_path):
 
 
 def postgres_tool(name, *arguments):
-    newest = max(Path("/usr/lib/postgresql").glob(f"*/bin/{name}"), key=lambda path: int(path.parts[-3]), default=name)
-    subprocess.run([shutil.which(name) or newest, *arguments], check=True, timeout=TIMEOUT_S)
+    programs = subprocess.check_output([POSTGRES, "bin"], text=True).strip()
+    subprocess.run([Path(programs, name), *arguments], check=True, timeout=TIMEOUT_S)
 
 
 @pytest.fixture

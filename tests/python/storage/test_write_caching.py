@@ -6,18 +6,17 @@ import signal
 import subprocess
 import time
 import urllib.error
-import urllib.parse
-from pathlib import Path
 
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
-from conftest import TIMEOUT_S, assert_private, eventually
+from conftest import TIMEOUT_S, eventually
 from kafka_batches import batch
 from kafka_clients import PROGRAMS, with_clients
 from kafka_cluster import query
 from kafka_configs import change_config, replace_configs
 from kafka_epochs import FENCED_LEADER_EPOCH, end_of, fetch, lose, records
 from kafka_wire import LATEST, TOPIC, Code, metadata_request, ok
+from outages import Postgres
 from store_features import catch_up, pooled  # noqa: F401 (a fixture)
 
 CACHING = {"write.caching": "true"}
@@ -130,14 +129,8 @@ def test_a_consumer_that_is_ahead_after_a_power_failure_goes_back(node, tmp_path
         assert list(values) == [f"new-{offset}" for offset in range(5, 13)]
 
 
-class Server:
+class Server(Postgres):
     """The PostgreSQL of the fixture `own_server`."""
-
-    def __init__(self, url):
-        assert_private(url)
-        self.url = url
-        self._data = Path(query(url, "SHOW data_directory"))
-        self._bin = Path(query(url, "SELECT setting FROM pg_config WHERE name = 'BINDIR'"))
 
     @contextlib.contextmanager
     def crashing(self, keeps_postmaster):
@@ -155,17 +148,12 @@ class Server:
                 self._control("stop", "-m", "immediate", "--no-wait")
                 os.kill(writer, signal.SIGKILL)
                 eventually("the server to end", lambda: not (self._data / "postmaster.pid").exists())
-                self._control("start", "-l", self._data / "../log", "-o", f"-p {urllib.parse.urlsplit(self.url).port}")
+                self._start()
         eventually("the recovery", lambda: self._try(f"SELECT {writer} NOT IN (SELECT pid FROM pg_stat_activity)") == "t")
 
     def _try(self, statement):
         command = ["psql", "-qXAt", self.url, "-c", statement]
         return subprocess.run(command, check=False, capture_output=True, text=True, timeout=TIMEOUT_S).stdout.strip()
-
-    def _control(self, *arguments):
-        owner = {"user": "postgres", "group": "postgres"} if os.geteuid() == 0 else {}
-        command = [self._bin / "pg_ctl", "-D", self._data, *arguments]
-        subprocess.run(command, check=True, cwd="/", stdout=subprocess.DEVNULL, timeout=TIMEOUT_S, **owner)
 
 
 def stored(wire, data):
