@@ -1,13 +1,8 @@
 //! Servers for one test, which it may stop, copy into a standby, and promote.
 
-use std::{
-    fs,
-    os::unix::fs::PermissionsExt,
-    path::PathBuf,
-    process::{Command, Stdio},
-};
+use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf, process::Command};
 
-use queen_testing::free_port;
+use queen_testing::{free_port, postgres::SCRIPT};
 use tempfile::TempDir;
 
 use crate::common::{Database, eventually};
@@ -21,41 +16,38 @@ pub struct OwnServer {
 impl OwnServer {
     /// Creates a primary and starts it.
     pub fn primary() -> Self {
-        let server = Self::empty();
-        server.run("initdb", &["-U", "postgres", "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync"]);
-        server.start();
-        server
+        Self::create(None)
     }
 
     /// Starts a streaming standby of this server.
     pub fn standby(&self) -> Self {
-        let standby = Self::empty();
-        standby.run("pg_basebackup", &["-d", &self.database().url, "-R", "-c", "fast", "--no-sync"]);
-        standby.start();
-        standby
+        Self::create(Some(&self.database().url))
     }
 
-    fn empty() -> Self {
+    fn create(primary: Option<&str>) -> Self {
         let dir = TempDir::with_prefix("queen-own-").expect("a directory");
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).expect("my directory");
-        Self { dir, port: free_port() }
+        let server = Self { dir, port: free_port() };
+        server.run(Command::new(SCRIPT).arg("create").arg(server.data()).args(primary));
+        server.start();
+        server
     }
 
     pub fn start(&self) {
         let options = format!("-p {} -h 127.0.0.1 -k '' -c shared_buffers=16MB", self.port);
         let log = self.dir.path().join("log");
-        self.run("pg_ctl", &["start", "-w", "-o", &options, "-l", log.to_str().expect("UTF-8")]);
+        self.run(&mut self.pg_ctl(&["start", "-w", "-o", &options, "-l", log.to_str().expect("UTF-8")]));
     }
 
     /// Stops it in the mode `fast` or `immediate`.
     pub fn stop(&self, mode: &str) {
-        self.run("pg_ctl", &["stop", "-w", "-m", mode]);
+        self.run(&mut self.pg_ctl(&["stop", "-w", "-m", mode]));
     }
 
     /// Promotes a standby, which then waits for no standby of its own.
     pub fn promote(&self) {
         self.configure("synchronous_standby_names", "");
-        self.run("pg_ctl", &["promote", "-w"]);
+        self.run(&mut self.pg_ctl(&["promote", "-w"]));
     }
 
     /// Changes a setting of the running server.
@@ -84,30 +76,22 @@ impl OwnServer {
         self.dir.path().join("data")
     }
 
-    fn command(&self, program: &str, arguments: &[&str]) -> Command {
-        let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-        let newest =
-            versions.map(|version| version.path().join("bin").join(program)).filter(|path| path.exists()).max();
-        let program = newest.unwrap_or_else(|| program.into());
-        let mut command = Command::new("setpriv");
-        if rustix::process::geteuid().is_root() {
-            // PostgreSQL refuses to run as root.
-            command.args(["--reuid=postgres", "--regid=postgres", "--clear-groups"]);
-        }
-        command.arg("--").arg(program).args(arguments).arg("-D").arg(self.data()).current_dir("/").stdin(Stdio::null());
+    fn pg_ctl(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(SCRIPT);
+        command.args(["exec", "pg_ctl"]).args(arguments).arg("-D").arg(self.data());
         command
     }
 
-    fn run(&self, program: &str, arguments: &[&str]) {
-        let output = self.command(program, arguments).output().expect("setpriv runs");
+    fn run(&self, command: &mut Command) {
+        let output = command.output().expect("the script runs");
         let log = fs::read_to_string(self.dir.path().join("log")).unwrap_or_default();
-        assert!(output.status.success(), "{program} {arguments:?}: {}{log}", String::from_utf8_lossy(&output.stderr));
+        assert!(output.status.success(), "{command:?}: {}{log}", String::from_utf8_lossy(&output.stderr));
     }
 }
 
 impl Drop for OwnServer {
     fn drop(&mut self) {
-        let _stopped_already = self.command("pg_ctl", &["stop", "-w", "-m", "immediate"]).output();
+        let _stopped_already = self.pg_ctl(&["stop", "-w", "-m", "immediate"]).output();
     }
 }
 

@@ -55,7 +55,7 @@ impl Broker {
     pub fn fail_to_replace(&mut self, program: &Path) -> Result<String, RunError> {
         self.check_running();
         self.running.sigterm();
-        let mut command = command(&canonical(program)?, None);
+        let mut command = command(&canonical(program)?);
         command.envs(self.settings.iter().cloned()).env("QUEEN_DATA_DIR", &self.directory);
         let mut process =
             Process::start(command.env("QUEEN_BIND_ADDR", "127.0.0.1"), &self.directory.join("refused.log"));
@@ -90,7 +90,7 @@ impl Broker {
 /// Starts a broker and waits until it is healthy.
 fn start(program: &Path, directory: &Path, settings: &[(String, String)]) -> Result<queen_testing::Broker, RunError> {
     let settings = settings.iter().map(|(name, value)| (name, value));
-    let broker = queen_testing::Broker::start(command(&canonical(program)?, None), directory, settings);
+    let broker = queen_testing::Broker::start(command(&canonical(program)?), directory, settings);
     broker.wait_until_healthy();
     Ok(broker)
 }

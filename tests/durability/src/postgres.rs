@@ -2,23 +2,21 @@
 //! terminated one by one.
 
 use std::{
-    fs,
     io::{BufRead, BufReader, Write},
-    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
     process::{Child, ChildStdin, ChildStdout, Command, Stdio},
     thread,
     time::{Duration, Instant},
 };
 
-use queen_testing::{Process, free_port};
+use queen_testing::{Process, free_port, postgres::SCRIPT};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{RunError, process::command};
 
 const READY_MAX: Duration = Duration::from_secs(60);
 
-/// The administrator, the database, and the user of the system that root runs the server as.
+/// The administrator, and the database.
 pub const USER: &str = "postgres";
 
 /// The client connections in the order in which they should be terminated: committing ones first, then busy ones, then
@@ -40,30 +38,24 @@ pub struct Postgres {
 impl Postgres {
     /// Creates a cluster below `directory` and starts it.
     pub fn start(directory: &Path) -> Result<Self, RunError> {
-        let data = data_directory(directory, "postgres")?;
-        run(program("initdb")?
-            .args(["-U", USER, "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync", "-D"])
-            .arg(&data))?;
-        Self::on(data)
+        Self::create(directory.join("postgres"), None)
     }
 
-    fn on(data: PathBuf) -> Result<Self, RunError> {
+    fn create(data: PathBuf, primary: Option<&str>) -> Result<Self, RunError> {
+        run(script(&["create"]).arg(&data).args(primary))?;
         let port = free_port();
         Ok(Self { process: serve(&data, port)?, data, port, frozen: Vec::new() })
     }
 
     /// Copies this server to below `directory`, and starts the copy as its standby.
     pub fn new_standby(&self, directory: &Path) -> Result<Self, RunError> {
-        let data = data_directory(directory, "standby")?;
-        let arguments = ["--write-recovery-conf", "--checkpoint=fast", "--no-sync", "-d", &self.connection(), "-D"];
-        run(program("pg_basebackup")?.args(arguments).arg(&data))?;
-        Self::on(data)
+        Self::create(directory.join("standby"), Some(&self.connection()))
     }
 
     /// Takes back what this stopped server has and `primary` has not, and starts it as the standby of `primary`.
     pub fn rewind_and_follow(&mut self, primary: &Self) -> Result<(), RunError> {
         let arguments = ["--write-recovery-conf", "--no-sync", "--source-server", &primary.connection(), "-D"];
-        run(program("pg_rewind")?.args(arguments).arg(&self.data))?;
+        run(script(&["exec", "pg_rewind"]).args(arguments).arg(&self.data))?;
         self.start_again()
     }
 
@@ -204,31 +196,18 @@ impl Drop for SessionKiller {
     }
 }
 
-/// The user that runs the server's programs, if that is not the current one: PostgreSQL refuses to run as root.
-fn owner() -> Option<&'static str> {
-    rustix::process::geteuid().is_root().then_some(USER)
-}
-
-fn program(name: &str) -> Result<Command, RunError> {
-    Ok(command(&programs()?.join(name), owner()))
-}
-
-/// Makes an empty data directory.
-fn data_directory(directory: &Path, name: &str) -> Result<PathBuf, RunError> {
-    let data = directory.join(name);
-    let made = fs::DirBuilder::new().mode(0o700).create(&data);
-    made.map_err(|error| RunError(format!("{}: {error}", data.display())))?;
-    if let Some(user) = owner() {
-        run(Command::new("chown").arg(user).arg(&data))?;
-    }
-    Ok(data)
+/// A call of `tests/postgres`.
+fn script(arguments: &[&str]) -> Command {
+    let mut script = command(Path::new(SCRIPT));
+    script.args(arguments).envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+    script
 }
 
 /// Starts a server, and waits until it takes connections. Its log lies beside its data.
 fn serve(data: &Path, port: u16) -> Result<Process, RunError> {
     let port = format!("port={port}");
     let settings = ["listen_addresses=127.0.0.1", &port, "unix_socket_directories=", "max_connections=300"];
-    let mut server = program("postgres")?;
+    let mut server = script(&["exec", "postgres"]);
     server.arg("-D").arg(data).args(settings.into_iter().flat_map(|setting| ["-c", setting]));
     let (process, started) = (Process::start(&mut server, &data.with_extension("log")), Instant::now());
     while !process.output().contains("ready to accept") {
@@ -238,17 +217,6 @@ fn serve(data: &Path, port: u16) -> Result<Process, RunError> {
         thread::sleep(Duration::from_millis(20));
     }
     Ok(process)
-}
-
-/// The directory of the newest server programs.
-fn programs() -> Result<PathBuf, RunError> {
-    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-    let mut found: Vec<_> =
-        versions.map(|entry| entry.path().join("bin")).filter(|bin| bin.join("initdb").exists()).collect();
-    found.sort();
-    let on_path = std::env::var_os("PATH")
-        .and_then(|path| std::env::split_paths(&path).find(|directory| directory.join("initdb").exists()));
-    found.pop().or(on_path).ok_or_else(|| RunError("initdb is missing: install postgresql".into()))
 }
 
 /// Runs a command to its end, and returns what it has printed.

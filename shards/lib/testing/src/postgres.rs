@@ -10,6 +10,9 @@ use std::{
 
 use crate::unique;
 
+/// The path of `tests/postgres`, which creates servers and runs PostgreSQL's programs.
+pub const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tests/postgres");
+
 /// Started by the first test that needs it.
 static SERVER: LazyLock<Server> = LazyLock::new(Server::start);
 
@@ -30,12 +33,11 @@ impl Server {
     /// Starts one that no other test uses.
     pub fn start() -> Self {
         assert_ignored();
-        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tests/postgres");
         let dir: PathBuf = std::env::temp_dir().join(unique(&format!("queen-test-{}", std::process::id())));
         let started =
-            Command::new(script).arg("start").arg(&dir).stderr(Stdio::inherit()).output().expect("the script runs");
+            Command::new(SCRIPT).arg("start").arg(&dir).stderr(Stdio::inherit()).output().expect("the script runs");
         assert!(started.status.success(), "tests/postgres start failed");
-        let stop = format!("cat >/dev/null; exec {script} stop {}", dir.display());
+        let stop = format!("cat >/dev/null; exec {SCRIPT} stop {}", dir.display());
         // In a process group of its own, it outlives Ctrl-C.
         let mut watcher = Command::new("sh");
         let watcher = watcher.args(["-c", &stop]).process_group(0).stdin(Stdio::piped()).spawn().expect("sh runs");
