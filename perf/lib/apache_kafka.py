@@ -22,11 +22,11 @@ MODULES = {VERSION: ("kafka_2.13", "kafka-tools", "connect-mirror"), SHARE_VERSI
 # The heap and the collector that Kafka's own start script chooses.
 SERVER_OPTIONS = ("-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35")
 
+EVERY_NODE = {"process.roles": "broker,controller", "controller.listener.names": "CONTROLLER"}
+
 # What a cluster of one node needs. Everything else keeps its default.
 SINGLE_NODE = {
-    "process.roles": "broker,controller",
     "node.id": 1,
-    "controller.listener.names": "CONTROLLER",
     "inter.broker.listener.name": "CLIENT",
     "listener.security.protocol.map": "CONTROLLER:PLAINTEXT,CLIENT:PLAINTEXT",
     "offsets.topic.replication.factor": 1,
@@ -73,6 +73,20 @@ def run(command, directory):
         raise Failed(f"{' '.join(command)} failed:\n{done.stdout}{done.stderr}")
 
 
+def format_cluster(directory: pathlib.Path, nodes: list[dict[str, str]], *arguments: str, version: str = VERSION) -> list[list[str]]:
+    """Formats storage below `directory` for nodes with these properties, and returns the commands that start them.
+    `arguments` are for the storage tool."""
+    cluster_id = base64.urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("=")
+    commands = []
+    for at, own in enumerate(nodes):
+        properties = {**EVERY_NODE, "log.dirs": directory / f"kafka-{at}", **own}
+        file = directory / f"kafka-{at}.properties"
+        file.write_text("".join(f"{name}={value}\n" for name, value in properties.items()))
+        run(java("kafka.tools.StorageTool", "format", f"--cluster-id={cluster_id}", "-c", file, *arguments, version=version), directory)
+        commands.append(java("kafka.Kafka", file, options=SERVER_OPTIONS, version=version))
+    return commands
+
+
 class ApacheKafka(Child):
     """A node that is ready for clients at `address`. `properties` override its settings; `cpu` confines it."""
 
@@ -81,8 +95,7 @@ class ApacheKafka(Child):
         self.port = free_port()
         self.address = f"{HOST}:{self.port}"
         self._scratch = tempfile.TemporaryDirectory(prefix="kafka-")
-        file = self._format_storage(properties or {})
-        super().__init__("Apache Kafka", java("kafka.Kafka", file, options=SERVER_OPTIONS, version=version), cpu=cpu)
+        super().__init__("Apache Kafka", self._format_storage(properties or {}), cpu=cpu)
         try:
             self.wait_until(lambda: "Kafka Server started" in self.output_text())
         except BaseException:
@@ -95,18 +108,12 @@ class ApacheKafka(Child):
         self._scratch.cleanup()
 
     def _format_storage(self, properties):
-        """Prepares the data directory and returns the path of the properties file."""
-        directory = pathlib.Path(self._scratch.name)
+        """Prepares the data directory and returns the command that starts the node."""
         controller = f"{HOST}:{free_port()}"
         properties = {
             **SINGLE_NODE,
             "controller.quorum.voters": f"1@{controller}",
             "listeners": f"CLIENT://{self.address},CONTROLLER://{controller}",
-            "log.dirs": directory / "data",
             **properties,
         }
-        file = directory / "kafka.properties"
-        file.write_text("".join(f"{name}={value}\n" for name, value in properties.items()))
-        cluster_id = base64.urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("=")
-        run(java("kafka.tools.StorageTool", "format", f"--cluster-id={cluster_id}", "-c", file, version=self.version), directory)
-        return file
+        return format_cluster(pathlib.Path(self._scratch.name), [properties], version=self.version)[0]

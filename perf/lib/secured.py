@@ -3,7 +3,6 @@
 # Most modules here have no types.
 # mypy: allow-untyped-calls
 
-import base64
 import contextlib
 import dataclasses
 import functools
@@ -12,7 +11,6 @@ import pathlib
 import signal
 import socket
 import subprocess
-import uuid
 from collections.abc import Callable
 
 from . import apache_kafka
@@ -117,9 +115,7 @@ class Site:
         """Each node is a broker and a controller. An acknowledgement needs two replicas."""
         clients, peers, controllers = self.ports(), self.ports(), self.ports()
         shared = {
-            "process.roles": "broker,controller",
             "controller.quorum.voters": ",".join(f"{at}@{HOST}:{port}" for at, port in enumerate(controllers)),
-            "controller.listener.names": "CONTROLLER",
             "inter.broker.listener.name": "PEER",
             "listener.security.protocol.map": "CONTROLLER:PLAINTEXT,PEER:PLAINTEXT,CLIENT:SASL_SSL",
             "sasl.enabled.mechanisms": "SCRAM-SHA-512",
@@ -128,16 +124,12 @@ class Site:
             "ssl.keystore.location": self.file("keystore.pem", self.key.read_text() + self.certificate.read_text()),
             "min.insync.replicas": "2",
         }
-        cluster_id = base64.urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("=")
-        files = []
+        nodes = []
         for at in range(SIZE):
             listeners = f"CLIENT://{HOST}:{clients[at]},PEER://{HOST}:{peers[at]},CONTROLLER://{HOST}:{controllers[at]}"
-            own = {"node.id": str(at), "listeners": listeners, "log.dirs": str(self.directory / f"kafka-{at}")}
-            files.append(self.file(f"kafka-{at}.properties", "".join(f"{name}={value}\n" for name, value in (shared | own).items())))
-            scram = f"SCRAM-SHA-512=[name={USER},password={PASSWORD}]"
-            arguments = ["format", f"--cluster-id={cluster_id}", "-c", files[at], "--add-scram", scram]
-            apache_kafka.run(apache_kafka.java("kafka.tools.StorageTool", *arguments), self.directory)
-        servers = [self.start("Apache Kafka", apache_kafka.java("kafka.Kafka", file, options=apache_kafka.SERVER_OPTIONS)) for file in files]
+            nodes.append(shared | {"node.id": str(at), "listeners": listeners})
+        commands = apache_kafka.format_cluster(self.directory, nodes, "--add-scram", f"SCRAM-SHA-512=[name={USER},password={PASSWORD}]")
+        servers = [self.start("Apache Kafka", command) for command in commands]
         wait_for_output(servers, "Kafka Server started")
         return Cluster(servers, {"kafka": self.targets("kafka+tls", clients) + self.login})
 
