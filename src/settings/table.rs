@@ -142,8 +142,8 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_TLS_CERT",
         Unset::Derived("none: plain HTTP"),
         Kind::PemFile(field!(listen.tls_certificate)),
-        "A PEM file with the port's certificate chain. With this and the key, the port accepts TLS and nothing else. \
-         SIGHUP reloads both.",
+        "A PEM file with the port's certificate chain. With this and the key, the port accepts only TLS. SIGHUP \
+         reloads both.",
     ),
     setting(
         "QUEEN_TLS_KEY",
@@ -180,8 +180,8 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes",
         1_024..=17_592_186_044_416,
         http.max_unsent_bytes,
-        "Memory for responses that clients have not read yet; beyond that, 503 `overloaded`, and messages return to \
-         their queues. The default shrinks under a memory limit."
+        "Memory for responses that clients have not read yet; beyond that, 503 `overloaded`, and leased messages \
+         return to their queues. The default shrinks under a memory limit."
     ),
     integer!(
         "QUEEN_HTTP_MAX_ANSWER_BYTES",
@@ -189,8 +189,8 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes",
         1_024..=1_073_741_824,
         http.max_answer_bytes,
-        "The maximum number of payload bytes that one pop or fetch returns; the first message is always returned. The \
-         default shrinks under a memory limit."
+        "The most payload bytes that one HTTP pop or fetch returns; the first message is always returned. The default \
+         shrinks under a memory limit."
     ),
     integer!(
         "QUEEN_HTTP_MIN_READ_RATE",
@@ -198,15 +198,15 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes/s",
         1..=1_073_741_824,
         http.min_read_rate,
-        "How fast a client has to read a response, measured over QUEEN_HTTP_IDLE_TIMEOUT_MS; a slower one is \
-         disconnected, and its messages return to their queues."
+        "How fast an HTTP client has to read a response, measured over QUEEN_HTTP_IDLE_TIMEOUT_MS; a slower one is \
+         disconnected, and its leased messages return to their queues."
     ),
     setting(
         "QUEEN_HTTP_MAX_CONNECTIONS",
         Unset::Derived("from the open-file limit"),
         Kind::OptionalInteger { min: 1, max: 100_000_000, field: field!(http.max_connections) },
-        "The maximum number of connections at the same time; further ones get 503 `overloaded`. The number is logged \
-         at boot.",
+        "The limit on open connections, without Kafka's; further ones get 503 `overloaded`. The number is logged at \
+         boot.",
     ),
     integer!(
         "QUEEN_HTTP_HEADER_TIMEOUT_MS",
@@ -214,7 +214,7 @@ pub(super) const TABLE: &[Setting] = &[
         "ms",
         10..=3_600_000,
         http.header_timeout_ms,
-        "The timeout from a request's first byte to the end of its headers; after that, 408 `request_timeout`."
+        "How long a request may take to arrive, plus 1 ms per byte of its body; after that, 408 `request_timeout`."
     ),
     integer!(
         "QUEEN_HTTP_IDLE_TIMEOUT_MS",
@@ -222,7 +222,7 @@ pub(super) const TABLE: &[Setting] = &[
         "ms",
         10..=86_400_000,
         http.idle_timeout_ms,
-        "How long a connection may be idle. A connection with a waiting pop does not count as idle."
+        "How long an HTTP connection may be idle. A waiting pop does not count as idle."
     ),
     integer!(
         "QUEEN_JSON_DEPTH_MAX",
@@ -230,7 +230,7 @@ pub(super) const TABLE: &[Setting] = &[
         "",
         1..=1_024,
         http.json_depth_max,
-        "The deepest nesting of a payload; a deeper one gets 400."
+        "The deepest nesting of a payload over HTTP; a deeper one gets 400."
     ),
     integer!(
         "QUEEN_TIMERS_MAX",
@@ -253,14 +253,14 @@ pub(super) const TABLE: &[Setting] = &[
         Unset::Value("false"),
         Kind::Boolean(field!(http.tenancy_header)),
         "Whether multi-tenancy is on. The token names the tenant if tokens are required, otherwise the header \
-         `x-queen-tenant` does, with a UUID. Without tenants, everything belongs to the default tenant.",
+         `x-queen-tenant` does, with a UUID.",
     ),
     setting(
         "QUEEN_ALLOWED_ORIGINS",
         Unset::Derived("none, except through a proxy"),
         Kind::Origins(field!(http.allowed_origins)),
         "The browser origins that may use the broker and get CORS headers, such as `https://app.example`, separated \
-         by commas, or `none`, or `*`. Other origins get 403 `forbidden`, unless they send a bearer token.",
+         by commas, or `none`, or `*`. Other sites get 403 `forbidden`, unless they send a bearer token.",
     ),
     setting(
         "QUEEN_ALLOWED_HOSTS",
@@ -278,7 +278,7 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_DATA_SHARDS",
         Unset::Derived("one for each of those cores, as far as the memory allows"),
         Kind::OptionalInteger { min: 1, max: 1024, field: field!(cores.shards) },
-        "The number of data shards. With more shards than cores they share cores, which is only useful in tests.",
+        "The number of data shards. More shards than cores are only useful in tests.",
     ),
     setting(
         "QUEEN_MESH_CPU",
@@ -353,7 +353,8 @@ pub(super) const TABLE: &[Setting] = &[
         "PG_HOST",
         Unset::Derived("the file in the data directory"),
         Kind::Text(field!(storage.host)),
-        "The host of PostgreSQL, in place of a URL: a name, an address, or the directory of a unix-domain socket. The settings below need it.",
+        "The host of PostgreSQL, in place of a URL: a name, an address, or the directory of a unix-domain socket. The \
+         next four settings apply only with it.",
     ),
     setting(
         "PG_PORT",
@@ -397,7 +398,7 @@ pub(super) const TABLE: &[Setting] = &[
         "connections",
         1..=1_000,
         storage.pool_size,
-        "The number of PostgreSQL connections for commits. The broker opens more for other work: see \
+        "The limit on PostgreSQL connections for commits. The broker opens more for other work: see \
          `docs/operate/postgresql.md`."
     ),
     setting(
@@ -416,8 +417,8 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_STORE_FEATURES",
         Unset::Value("all"),
         Kind::Features(field!(storage.features)),
-        "The features that a new store gets; older brokers refuse a store that has one. An existing store stays \
-         as it is, until PUT /api/v1/system/features.",
+        "The features that a new store gets; a broker refuses a store with one that it does not know. Change an \
+         existing store with PUT /api/v1/system/features.",
     ),
     setting(
         "QUEEN_ENCRYPTION_KEY",
@@ -526,7 +527,7 @@ pub(super) const TABLE: &[Setting] = &[
         "s",
         1..=315_360_000,
         tier.after_s,
-        "The age from which bodies move to the bucket. It may take twice as long."
+        "The age from which bodies move to the bucket. It may take twice as long, and small ones never move."
     ),
     setting(
         "QUEEN_TIER_LOCAL_BYTES",
@@ -541,8 +542,8 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes/s",
         1_048_576..=17_592_186_044_416,
         tier.min_bytes_per_s,
-        "Uploads are throttled to this rate, or to 1.5 times the incoming rate if that is more. A higher rate clears \
-         a backlog sooner, but adds latency for producers."
+        "Moving old bodies is throttled to this rate, or to 1.5 times the incoming rate if that is more, except above \
+         125 % of the local limit. A higher rate adds latency for producers."
     ),
     integer!(
         "QUEEN_TIER_MEMORY_BYTES",
@@ -588,7 +589,7 @@ pub(super) const TABLE: &[Setting] = &[
         "ms",
         1..=3_600_000,
         storage.pop_wait_max_interval_ms,
-        "The longest time until a waiting pop sees messages that another broker has stored."
+        "The longest interval at which a waiting pop checks for messages that another broker has stored."
     ),
     integer!(
         "QUEEN_LOG_CACHE_BYTES",
@@ -636,7 +637,7 @@ pub(super) const TABLE: &[Setting] = &[
         "ms",
         100..=86_400_000,
         storage.retention_interval_ms,
-        "How often durable messages that have outlived their retention are removed. Limits on size do not wait for it."
+        "How often durable messages past their retention are removed. Limits on size do not wait for it."
     ),
     integer!(
         "QUEEN_CACHE_REFRESH_INTERVAL_MS",
@@ -746,7 +747,7 @@ pub(super) const TABLE: &[Setting] = &[
         "partitions",
         1..=100_000_000,
         ephemeral.max_partitions_per_queue,
-        "The maximum number of partitions of one ephemeral queue; beyond that, 429 `partition_limit`."
+        "The maximum number of partitions of one ephemeral queue on this broker; beyond that, 429 `partition_limit`."
     ),
     integer!(
         "QUEEN_EPHEMERAL_MAX_GROUPS_PER_QUEUE",
@@ -762,7 +763,8 @@ pub(super) const TABLE: &[Setting] = &[
         "pops",
         1..=1_000_000_000,
         ephemeral.max_parked,
-        "The maximum number of pops, acquires and requests that wait on this broker; beyond that, 429 `parked_limit`."
+        "The maximum number of pops, acquires and requests that wait on this broker, durable ones included; beyond \
+         that, 429 `parked_limit`."
     ),
     integer!(
         "QUEEN_EPHEMERAL_RATE",
@@ -770,13 +772,15 @@ pub(super) const TABLE: &[Setting] = &[
         "messages/s",
         0..=1_000_000_000,
         ephemeral.rate,
-        "How many ephemeral messages a tenant may push per second; beyond that, 429 `rate_limited`. 0 is no limit."
+        "How many ephemeral messages a tenant may push per second through this broker; beyond that, 429 \
+         `rate_limited`. 0 is no limit."
     ),
     setting(
         "QUEEN_EPHEMERAL_BURST",
         Unset::Derived("twice the rate"),
         Kind::OptionalInteger { min: 1, max: 2_000_000_000, field: field!(ephemeral.burst) },
-        "How many ephemeral messages a tenant may push at once before the rate applies.",
+        "How many ephemeral messages a tenant may push at once. A single larger push is accepted too, and later ones \
+         are refused until the rate has caught up.",
     )
     .with_unit("messages"),
     setting(
@@ -858,7 +862,7 @@ pub(super) const TABLE: &[Setting] = &[
         "ms",
         10..=60_000,
         mesh.heartbeat_ms,
-        "How long a connection to a peer may be without a frame before a heartbeat is sent."
+        "How long a connection to a peer may be idle before a heartbeat is sent."
     ),
     integer!(
         "QUEEN_SYNC_DEAD_THRESHOLD_MS",
@@ -954,7 +958,7 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_KAFKA_ADVERTISED_ADDR",
         Unset::Derived("none"),
         Kind::Advertised(field!(kafka.advertised)),
-        "The host and port at which Kafka's clients reach this process. It has no default, and no listener starts without it.",
+        "The host and port at which Kafka's clients reach this process. Kafka does not start without it.",
     ),
     integer!(
         "QUEEN_KAFKA_DEFAULT_PARTITIONS",
@@ -1034,7 +1038,7 @@ pub(super) const TABLE: &[Setting] = &[
         "ms",
         0..=3_600_000,
         kafka.join_delay_ms,
-        "How long an empty Kafka group waits for more members before its first assignment."
+        "How long an empty classic Kafka group waits for more members before its first assignment."
     ),
     integer!(
         "QUEEN_KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS",
@@ -1088,8 +1092,8 @@ pub(super) const TABLE: &[Setting] = &[
         "transactions",
         1..=1_000_000,
         kafka.transactions_open_max,
-        "The maximum number of Kafka transactions that a tenant has open at a time, over all brokers; for a facade, \
-         the most in its process. A producer that would begin another has to wait."
+        "The limit on a tenant's open Kafka transactions over all brokers, or on those in one facade. Further ones \
+         wait."
     ),
     integer!(
         "QUEEN_KAFKA_TXN_MAX_TIMEOUT_MS",
@@ -1138,7 +1142,8 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_KAFKA_EMBEDDED",
         Unset::Value("false"),
         Kind::Boolean(field!(kafka.embedded)),
-        "Whether the broker runs `queen-kafka` as a child process, and starts it again when it ends. Not together with `QUEEN_KAFKA`.",
+        "Whether the broker runs `queen-kafka` as a child process, and restarts it when it exits. Not together with \
+         `QUEEN_KAFKA`.",
     ),
     setting(
         "QUEEN_KAFKA_BIN",
@@ -1228,7 +1233,7 @@ pub(super) const TABLE: &[Setting] = &[
         "JWT_SECRET_PREVIOUS",
         Unset::Derived("none"),
         Kind::PreviousSecret(field!(jwt.previous_secret)),
-        "The secret before JWT_SECRET, whose tokens are valid too; never shown.",
+        "The previous JWT_SECRET, which is still accepted; never shown.",
     ),
     setting(
         "JWT_JWKS_URL",
@@ -1270,7 +1275,7 @@ pub(super) const TABLE: &[Setting] = &[
         "JWT_SKIP_PATHS",
         Unset::Value("/health,/metrics/prometheus,/metrics,/"),
         Kind::Paths(field!(jwt.skip_paths)),
-        "The exact paths that need no token, separated by commas.",
+        "The exact paths that need no token, separated by commas. `/livez`, `/readyz` and `/page/` never do.",
     ),
     setting(
         "LOG_LEVEL",
@@ -1294,7 +1299,8 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_AUDIT_LOG",
         Unset::Derived("none"),
         Kind::Text(field!(log.audit_file)),
-        "A file that gets a JSON line for each request that deletes, resets or reconfigures something. The log has these lines too, at the level info. SIGHUP opens the file again.",
+        "A file that gets a JSON line for each administrative change, such as deleting a queue. The log has these \
+         lines too, at the level info. SIGHUP reopens the file.",
     ),
 ];
 

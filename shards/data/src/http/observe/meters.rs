@@ -95,12 +95,13 @@ impl MetersReport {
         };
         family(
             "queen_queue_messages",
-            "Messages that the queue holds. A durable one is counted at intervals, over all brokers, by its offsets.",
+            "Messages of an ephemeral queue on this broker. A durable one is counted at intervals, over all brokers, \
+             by its offsets.",
             |size| size.messages,
         );
         family(
             "queen_queue_bytes",
-            "Payload bytes of an ephemeral queue, or stored bytes of a durable one, which are counted like its messages.",
+            "Payload bytes of an ephemeral queue, or stored bytes of a durable one, counted like its messages.",
             |size| size.bytes,
         );
     }

@@ -142,7 +142,7 @@ impl PartsReport {
     }
 
     pub(super) fn write_families(&self, page: &mut Page) {
-        let help = "Commits of pushes, pops and acks. Requests that wait at the same time share one.";
+        let help = "Commits of pushes, pops, acks, keys and timers. Requests may share one.";
         page.single("queen_store_commits_total", help, self.store.commits);
         let help = "Writes that were retried because another broker had written the same row first.";
         page.single("queen_store_conflicts_total", help, self.store.conflicts);
@@ -221,7 +221,7 @@ impl PartsReport {
         for (kind, outcome) in LockOpKind::ALL.iter().flat_map(|kind| KeyOutcome::ALL.map(|outcome| (*kind, outcome))) {
             page.sample(name, &[("op", &kind.as_str()), ("result", &outcome.as_str())], self.locks.ops(kind, outcome));
         }
-        let help = "Transactions that were rolled back because the token in their guard was no longer valid.";
+        let help = "Transactions rolled back because their lock was lost.";
         page.single("queen_lock_guards_lost_total", help, self.locks.lost_guards);
         let help = "Whether calls on keys and locks are served.";
         page.single("queen_kv_enabled", help, u8::from(self.are_keys_enabled));

@@ -67,11 +67,7 @@ fn process_families(page: &mut Page, node: &Node, shards: &[Observation]) {
         routes.filter(|times| names.contains(&Route::ALL[times.route].name())).map(|times| times.count).sum()
     };
     page.single("queen_uptime_seconds", "Seconds since the broker started.", node.boot.elapsed().as_secs());
-    page.single(
-        "queen_process_resident_memory_bytes",
-        "Resident memory of the process in bytes.",
-        process::resident_bytes(),
-    );
+    page.single("queen_process_resident_memory_bytes", "Resident memory of the process.", process::resident_bytes());
     let durable_pops: &[&str] = &["durable_pop", "durable_pop_wait"];
     let verbs = [
         ("push", vec!["push", "durable_push"], sum(|shard| shard.engine.pushed + shard.counters.durable_pushed)),
@@ -88,13 +84,13 @@ fn process_families(page: &mut Page, node: &Node, shards: &[Observation]) {
     ];
     for (verb, names, messages) in &verbs {
         let name = format!("queen_process_{verb}_requests_total");
-        page.single(&name, "Requests answered, ephemeral and durable.", requests(names));
+        page.single(&name, "HTTP requests answered, except exchanges.", requests(names));
         let name = format!("queen_process_{verb}_messages_total");
-        page.single(&name, "Messages in answered requests, ephemeral and durable.", messages);
+        page.single(&name, "Ephemeral messages, and durable ones over HTTP.", messages);
     }
     page.single(
         "queen_parked_long_polls",
-        "Pops and fetches that are waiting.",
+        "HTTP pops, fetches and acquires that are waiting.",
         sum(|shard| shard.engine.parked + shard.counters.durable_parked),
     );
     let samples = sum(|shard| shard.counters.lag_samples).max(1);
@@ -108,7 +104,7 @@ fn process_families(page: &mut Page, node: &Node, shards: &[Observation]) {
 /// The HTTP port: refused requests, unsent responses, TLS and authentication.
 fn edge_families(page: &mut Page, node: &Node, shards: &[Observation]) {
     let name = "queen_refused_requests_total";
-    page.family(name, "counter", "Requests answered with an error, by error code.");
+    page.family(name, "counter", "Refused HTTP requests, by error code. Unreadable ones are not counted.");
     for code in Code::all() {
         page.sample(name, &[("code", &code.word())], total(shards, |shard| shard.refused[code as usize]));
     }
@@ -171,19 +167,23 @@ fn disk_families(page: &mut Page, node: &Node) {
     page.single("queen_store_sealed_bytes", help, files.sealed_bytes);
     let help = "Live bytes in the sealed files. With SQLite only.";
     page.single("queen_store_sealed_live_bytes", help, files.live_bytes);
-    let help = "Message bodies that were moved so that their files could be removed. With SQLite only.";
+    let help = "Bytes of message bodies moved to free their files. With SQLite only.";
     page.single("queen_store_rewritten_bytes_total", help, files.rewritten_bytes);
 }
 
 fn durable_families(page: &mut Page, node: &Node, shards: &[Observation]) {
     let sum = |of: fn(&Observation) -> u64| total(shards, of);
     let name = "queen_durable_messages_total";
-    page.family(name, "counter", "Durable messages pushed, popped and acknowledged over HTTP.");
+    page.family(
+        name,
+        "counter",
+        "Durable messages pushed, popped and acked or nacked over HTTP, without duplicate or spooled pushes.",
+    );
     page.sample(name, &[("verb", &"pushed")], sum(|shard| shard.counters.durable_pushed));
     page.sample(name, &[("verb", &"popped")], sum(|shard| shard.counters.durable_popped));
     page.sample(name, &[("verb", &"acked")], sum(|shard| shard.counters.durable_acked));
     let name = "queen_durable_transactions_total";
-    page.family(name, "counter", "Transactions, by result.");
+    page.family(name, "counter", "HTTP transactions and stream cycles, by result.");
     page.sample(name, &[("result", &"committed")], sum(|shard| shard.counters.transactions[0]));
     page.sample(name, &[("result", &"rolled_back")], sum(|shard| shard.counters.transactions[1]));
     key_families(page, shards);
@@ -211,7 +211,7 @@ fn durable_families(page: &mut Page, node: &Node, shards: &[Observation]) {
     );
     page.single(
         "queen_store_requests_in_flight",
-        "Requests that the store role has not answered yet, including those that wait for messages.",
+        "Unanswered requests to the store, including those that wait for messages.",
         sum(|shard| shard.store.unanswered as u64),
     );
     page.single(
@@ -270,12 +270,12 @@ fn ephemeral_families(page: &mut Page, node: &Node, shards: &[Observation]) {
     );
     page.single(
         "queen_ephemeral_bytes",
-        "Memory used for ephemeral queues in bytes: payloads, and the records of messages, queues, groups and leases.",
+        "Memory used for ephemeral queues, including bookkeeping.",
         sum(|shard| shard.engine.memory_bytes),
     );
     page.single(
         "queen_ephemeral_enabled",
-        "Whether ephemeral queues are enabled: the state of the kill switch.",
+        "Whether ephemeral queues are enabled.",
         u8::from(shards.iter().all(|shard| shard.ephemeral_enabled)),
     );
     page.single(
@@ -292,17 +292,19 @@ fn kafka_families(page: &mut Page, shards: &[Observation]) {
         page.single(name, meaning, shards.iter().map(|shard| of(&shard.kafka)).sum::<u64>());
     };
     single("queen_kafka_connections", "Open Kafka connections.", |kafka| kafka.connections);
-    single("queen_kafka_connections_refused_total", "Kafka connections beyond QUEEN_KAFKA_MAX_CONNECTIONS.", |kafka| {
-        kafka.connections_refused
-    });
+    single(
+        "queen_kafka_connections_refused_total",
+        "Kafka connections refused at the connection or open-file limit.",
+        |kafka| kafka.connections_refused,
+    );
     single(
         "queen_kafka_connections_failed_total",
-        "Kafka connections that were closed for a bad request or failed authentication.",
+        "Kafka connections closed for an error, such as a bad request or a failed login.",
         |kafka| kafka.connections_failed,
     );
     single("queen_kafka_buffered_bytes", "Memory of unanswered Kafka requests.", |kafka| kafka.buffered_bytes);
-    single("queen_kafka_produced_records_total", "Acknowledged Kafka records.", |kafka| kafka.produced.messages);
-    single("queen_kafka_produced_bytes_total", "Bytes of acknowledged Kafka batches.", |kafka| kafka.produced.bytes);
+    single("queen_kafka_produced_records_total", "Accepted Kafka records.", |kafka| kafka.produced.messages);
+    single("queen_kafka_produced_bytes_total", "Bytes of accepted Kafka batches.", |kafka| kafka.produced.bytes);
     single("queen_kafka_fetched_bytes_total", "Bytes of fetched Kafka batches.", |kafka| kafka.fetched_bytes);
     single("queen_kafka_groups", "Kafka groups with members on this broker.", |kafka| kafka.groups);
     single("queen_kafka_group_members", "Members of Kafka groups on this broker.", |kafka| kafka.members);
@@ -373,7 +375,12 @@ fn rembus_families(page: &mut Page, shards: &[Observation]) {
         ("queen_rembus_calls", "Calls of Rembus components that were not answered yet.", sum(|load| load.calls)),
     ]);
     let name = "queen_rembus_dropped_total";
-    page.family(name, "counter", "Rembus messages that were dropped, by reason: the subscriber was too slow, a queue did not take them, a value cannot be converted between JSON and CBOR, or there was no memory.");
+    page.family(
+        name,
+        "counter",
+        "Rembus messages dropped, by reason: a slow subscriber, a failed push, a failed conversion between JSON and \
+         CBOR, or no memory.",
+    );
     for (reason, word) in DropReason::ALL {
         let count: u64 = shards.iter().map(|shard| shard.rembus.dropped[reason as usize]).sum();
         page.sample(name, &[("reason", &word)], count);
@@ -451,12 +458,12 @@ fn label(text: &str) -> String {
 
 fn shard_families(page: &mut Page, shards: &[Observation]) {
     let mut count = |name, help, of: fn(&Observation) -> u64| page.per_shard(name, help, shards, of);
-    count("queen_shard_requests_total", "Requests answered.", |s| s.counters.requests);
-    count("queen_shard_connections", "Open connections.", |s| s.connections);
-    count("queen_shard_accepted_total", "Connections accepted.", |s| s.counters.accepted);
+    count("queen_shard_requests_total", "HTTP requests answered.", |s| s.counters.requests);
+    count("queen_shard_connections", "Open connections, without Kafka's.", |s| s.connections);
+    count("queen_shard_accepted_total", "Connections accepted, without Kafka's.", |s| s.counters.accepted);
     count(
         "queen_shard_refused_connections_total",
-        "Connections refused because the broker had reached its maximum.",
+        "HTTP connections refused at the connection or open-file limit.",
         |s| s.counters.refused,
     );
     count(
@@ -545,7 +552,7 @@ fn lane_families(page: &mut Page, shards: &[Observation], are_summed: bool) {
 
 fn request_durations(page: &mut Page, shards: &[Observation]) {
     let name = "queen_shard_request_duration_seconds";
-    page.family(name, "histogram", "Time from a request's last byte to its response, including any wait.");
+    page.family(name, "histogram", "Time from an HTTP request's last byte to its response, including any wait.");
     for (id, shard) in shards.iter().enumerate() {
         for times in &shard.routes {
             let route = Route::ALL[times.route].name();

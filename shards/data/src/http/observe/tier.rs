@@ -58,12 +58,12 @@ fn write_state(tier: &TierFigures, page: &mut Page) {
         page.sample(name, &[("phase", &phase.name())], u8::from(phase == tier.phase));
     }
     let name = "queen_tier_objects";
-    page.family(name, "gauge", "Objects of all brokers: being uploaded, in use, or waiting for their deletion.");
+    page.family(name, "gauge", "Objects of all brokers: reserved for uploads, in use, or awaiting deletion.");
     for (state, objects) in [("open", counts.open), ("sealed", counts.objects), ("condemned", counts.condemned)] {
         page.sample(name, &[("state", &state)], objects);
     }
     let name = "queen_tier_bytes";
-    page.family(name, "gauge", "Size of the objects that are in use, or wait for their deletion.");
+    page.family(name, "gauge", "Size of the objects that are in use, or await deletion.");
     for (state, bytes) in [("sealed", counts.bytes), ("condemned", counts.condemned_bytes)] {
         page.sample(name, &[("state", &state)], bytes);
     }
@@ -73,7 +73,7 @@ fn write_state(tier: &TierFigures, page: &mut Page) {
             "Bytes in sealed objects that were still needed at the last check.",
             counts.live_bytes,
         ),
-        ("queen_tier_local_bytes", "The local size that is compared with its limit.", tier.local_bytes),
+        ("queen_tier_local_bytes", "The size that QUEEN_TIER_LOCAL_BYTES limits.", tier.local_bytes),
         ("queen_tier_read_memory_bytes", "Memory that reads from the bucket take.", tier.read_memory_bytes),
     ]);
     if let Some(bytes) = tier.local_bytes_max {
@@ -83,8 +83,8 @@ fn write_state(tier: &TierFigures, page: &mut Page) {
 
 fn write_work(tier: &TierFigures, page: &mut Page) {
     page.singles(&[
-        ("queen_tier_uploaded_objects_total", "Objects that this broker has uploaded.", tier.uploaded_objects),
-        ("queen_tier_uploaded_bytes_total", "Bytes that this broker has uploaded.", tier.uploaded_bytes),
+        ("queen_tier_uploaded_objects_total", "Objects uploaded, without direct writes.", tier.uploaded_objects),
+        ("queen_tier_uploaded_bytes_total", "Bytes uploaded, without direct writes.", tier.uploaded_bytes),
         ("queen_tier_deleted_objects_total", "Objects that this broker has deleted.", tier.deleted_objects),
         ("queen_tier_recalled_bytes_total", "Bytes recalled from the bucket to the database.", tier.recalled_bytes),
         ("queen_tier_failed_steps_total", "Steps of tiering that have failed and are retried.", tier.failed_steps),
