@@ -352,13 +352,15 @@ fn index_page() -> String {
          - In a path, `:name` is one percent-encoded segment, and `*name` is the rest of the path with its slashes. A \
          trailing slash makes another path.\n\
          - A GET route also accepts HEAD, except for the pops.\n\
-         - The response header `x-queen-ignored` names parameters and members that were accepted but had no effect.\n\
+         - The response header `x-queen-ignored` names unknown members and parameters, and queue options that have no \
+         effect. On a GET, it names an unknown parameter only if that looks like a misspelling.\n\
          - An error has a body with `error` for people and `code` for programs. [Errors](../errors.md) lists the codes and \
          their statuses.\n\
          - Roles apply only if [tokens](../../operate/access.md) or users are turned on. \
-         The paths in `JWT_SKIP_PATHS` need no token.\n\
+         The paths in `JWT_SKIP_PATHS` need no token. With tenants, `/api/v1/system/` and `/internal/` are for \
+         [operators](../../operate/access.md#roles).\n\
          - With [users](../../operate/users.md), rules can give the rights of a route in place of its role. A rule that \
-         denies one of them wins over the role.\n",
+         denies one of them wins over the role, except for operators.\n",
     );
     text
 }
@@ -390,7 +392,7 @@ impl RouteWriter<'_> {
             Access::Open if self.route.has(Tag::NoToken) => "none, and no token is needed",
             Access::Open => "any token, if tokens are required",
             Access::Read if self.route.access(true) == Access::Admin => {
-                "`read-only`, `read-write` or `admin`; with tenants only `admin`"
+                "`read-only`, `read-write` or `admin`; with tenants only operators"
             }
             Access::Read => "`read-only`, `read-write` or `admin`",
             Access::Push => "`write-only`, `read-write` or `admin`",

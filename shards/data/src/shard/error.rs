@@ -57,7 +57,7 @@ codes! {
     LocksBadRequest 400 "locks_bad_request" None;
     /// A call on timers is invalid. `reason` says why.
     TimersBadRequest 400 "timers_bad_request" None;
-    /// `x-queen-tenant` is not a UUID.
+    /// The tenant in `x-queen-tenant` or the path is not a UUID.
     BadTenant 400 "bad_tenant" None;
     /// The request has no credential.
     AuthRequired 401 "auth_required" None;
@@ -68,7 +68,7 @@ codes! {
     TokenExpired 401 "token_expired" None;
     /// The caller's roles or rules do not permit this request, or its `Origin` or `Host` is not allowed.
     Forbidden 403 "forbidden" None;
-    /// The tenant has no grant for ephemeral queues.
+    /// The tenant has no enabled grant for ephemeral queues.
     FeatureGated 403 "feature_gated" None;
     /// The tenant's grant is used up.
     EphemeralQuotaExceeded 403 "ephemeral_quota_exceeded" None;
@@ -76,7 +76,7 @@ codes! {
     StorageQuotaExceeded 403 "storage_quota_exceeded" None;
     /// A timer's delay is longer than 90 days.
     TimerHorizonExceeded 403 "timer_horizon_exceeded" None;
-    /// The queue's name is reserved for inboxes.
+    /// The ephemeral queue's name is reserved for inboxes.
     ReservedName 403 "reserved_name" None;
     /// The path does not exist.
     NoSuchRoute 404 "no_such_route" None;
@@ -156,7 +156,7 @@ codes! {
     MemberUnavailable 503 "member_unavailable" Some(1);
     /// An operator has switched push maintenance on, and the request cannot be spooled.
     Maintenance 503 "maintenance" Some(5);
-    /// The push had to be spooled, and the broker's spool is at its limit or cannot write to its disk.
+    /// The push had to be spooled, and the spool is at the broker's or the tenant's limit, or cannot be written.
     SpoolFull 503 "spool_full" Some(5);
     /// Signing keys cannot be fetched, or users and rules are not loaded yet. Also if the store or a peer has users and
     /// this broker lacks `QUEEN_USERS`.

@@ -90,7 +90,12 @@ const MESSAGE: Kind = shape(
         AllOf(MESSAGE_MEMBERS),
         always("leaseId", Text, "The lease on it. Empty with `autoAck`."),
         always("consumerGroup", Text, "The group. `__QUEUE_MODE__` stands for none."),
-        always("deliveryAttempt", Count, "Which delivery to this group it is, from 1."),
+        always(
+            "deliveryAttempt",
+            Count,
+            "1 for the first delivery to this group. After that, one more than its failures and expired leases, but at \
+             least 2.",
+        ),
         always("offset", Count, "Its offset in its partition."),
     ],
 );

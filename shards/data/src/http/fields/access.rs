@@ -20,7 +20,7 @@ pub(crate) const OPERATIONS: &[&str] = &[
 ];
 
 const LIMIT: Field =
-    field("limit", Kind::Integer(1), "The maximum number of rows to return; 1,000 by default, and 10,000 at most.");
+    field("limit", Kind::Integer(1), "The maximum number of rows; 1,000 by default, and 10,000 at most.");
 const ROLES: Field =
     field("roles", Kind::Texts, "What it may do without a rule: `read-only`, `write-only`, `read-write` or `admin`.");
 const PASSWORD: Field = field("password", Kind::Any, "Its password for both kinds of SCRAM, or null for none.");

@@ -51,8 +51,7 @@ const QUEUE: Field = required("queue", Text, "The queue's name.");
 const PARTITION: Field = field("partition", Text, "The partition's name; `Default` if there is none.");
 const ANY_PARTITION: Field = field("partition", Text, "Only messages of this partition.");
 const PAYLOAD: Field = required("payload", Any, "Any JSON value. It arrives exactly as it was sent.");
-const GROUP: Field =
-    field("group", Text, "The consumer group. Consumers without one compete for the messages, as one default group.");
+const GROUP: Field = field("group", Text, "The consumer group. Consumers without one share a default group.");
 const CONSUMER_GROUP: Field = field("consumerGroup", Text, "The same as `group`.");
 const WAIT: Field = field("wait", Boolean, "Whether to wait for a message if there is none; false by default.");
 const TIMEOUT: Field = field("timeout", Integer(0), "The longest wait in milliseconds; 30,000 by default.");
@@ -63,7 +62,7 @@ const AUTO_ACK: Field = field(
     Boolean,
     "Whether delivery counts as the ack. Otherwise messages come back when their lease ends without one.",
 );
-const BATCH: Field = field("batch", Integer(1), "The maximum number of messages to return; 1 by default.");
+const BATCH: Field = field("batch", Integer(1), "The maximum number of messages; 1 by default.");
 const CLUSTER: Field = field("cluster", Boolean, "Whether to sum over all brokers of the cluster.");
 
 const POP_MEMBERS: [Field; 8] = [QUEUE, ANY_PARTITION, GROUP, CONSUMER_GROUP, BATCH, WAIT, TIMEOUT, AUTO_ACK];
@@ -77,15 +76,15 @@ const KAFKA: Field =
 pub(crate) const PAYLOADS: &[Field] = &[KAFKA];
 
 /// The query of an ephemeral depth.
-pub(crate) const DEPTH: &[Field] = &[GROUP, CONSUMER_GROUP, CLUSTER];
+pub(crate) const DEPTH: &[Field] =
+    &[field("group", Text, "Only the messages that this group has yet to consume."), CONSUMER_GROUP, CLUSTER];
 
 /// The query of the ephemeral listing.
 pub(crate) const QUEUES: &[Field] = &[
     field(
         "limit",
         Integer(1),
-        "The maximum number of queues to return. By default, as many as fit into one response; `more` says if that is \
-         not all.",
+        "The maximum number of queues. By default, as many as fit into one response; `more` says if that is not all.",
     ),
     field("after", Text, "Only queues whose names come after this one."),
     CLUSTER,
@@ -123,8 +122,11 @@ pub(crate) const REQUEST: &[Field] = &[
     field("replyTo", Text, "An inbox that the requester chooses, a name under `_inbox.`."),
 ];
 
-const CALL_ID: Field =
-    required("id", Integer(0), "It comes back with the result. Each open call of a connection needs its own.");
+const CALL_ID: Field = required(
+    "id",
+    Integer(0),
+    "0 or more. It comes back with the result. Each open call of a connection needs its own.",
+);
 
 /// The body of a batch of requests.
 pub(crate) const REQUESTS: &[Field] = &[
@@ -151,12 +153,20 @@ const SLA: Field = field(
 );
 
 const EPHEMERAL_OPTIONS: Kind = Object(&[
-    field("maxBytes", Integer(0), "The maximum number of payload bytes in the queue."),
-    field("maxLength", Integer(0), "The maximum number of messages in the queue."),
+    field(
+        "maxBytes",
+        Integer(0),
+        "The queue's capacity in payload bytes; `QUEEN_EPHEMERAL_QUEUE_MAX_BYTES` by default and at most.",
+    ),
+    field(
+        "maxLength",
+        Integer(0),
+        "Its capacity in messages; `QUEEN_EPHEMERAL_QUEUE_MAX_LENGTH` by default and at most.",
+    ),
     field("policy", Word(&["reject", "dropOldest"]), "What happens to a push that exceeds either."),
     field("ttlSeconds", Integer(0), "The age at which a message is dropped; 0 keeps it."),
     field("leaseSeconds", Integer(0), "How long a message waits for its ack before it comes back."),
-    field("retryLimit", Integer(0), "How many times a message is delivered before it is dropped."),
+    field("retryLimit", Integer(0), "How many times a message is delivered before it is dropped; 0 means the default."),
     SLA,
     field("sharded", Boolean, "Whether its partitions are spread over all shards. This is fixed once it is declared."),
     field(
@@ -193,8 +203,8 @@ pub(crate) const DURABLE_POP: &[Field] = &[
     field(
         "batch",
         Integer(0),
-        "The maximum number of messages to return; 200 by default, or 1 with leases per message. If it is not given, \
-         acks also renew the lease.",
+        "The maximum number of messages; 200 by default, or 1 with leases per message. If it is not given, acks also \
+         renew the lease.",
     ),
     field(
         "partitions",
@@ -208,22 +218,23 @@ pub(crate) const DURABLE_POP: &[Field] = &[
     field(
         "subscriptionMode",
         Text,
-        "Where a new group begins: `all` is the oldest message, `new` is what is pushed from then on. In a pop of one \
-         partition it holds for that partition only.",
+        "Where a new named group begins: `all` is the oldest message, `new` is what is pushed from then on. In a pop \
+         of one partition it holds for that partition only.",
     ),
     field("subscriptionFrom", Text, "Where a new group begins: `now`, or a time such as `2026-11-30T02:47:04Z`."),
     field(
         "conflation",
         Boolean,
-        "Whether to return only the newest message of each partition. It needs a group, and cannot be used with \
-         `autoAck`.",
+        "In a group's first pop: whether it gets only the newest message of each partition. It needs a named group \
+         and no `autoAck`.",
     ),
     field("takeover", Boolean, "Whether to pop although the group has live Kafka members."),
     KAFKA,
     field(
         "autopilot",
         Boolean,
-        "Changes the defaults of `batch` to 100 and of `partitions` to 8. A pop of one partition ignores it.",
+        "Changes the default `batch` from 200 to 100, and `partitions` from 1 to 8. A pop of one partition ignores \
+         it.",
     ),
     field("namespace", Text, "Without a queue in the path: messages of all queues of this namespace."),
     field("task", Text, "Without a queue in the path: messages of all queues of this task."),
@@ -242,11 +253,8 @@ const KAFKA_TIMESTAMP: Field = field(
      these timestamps.",
 );
 
-pub(super) const HEADERS: Field = field(
-    "headers",
-    Object(&[]),
-    "The message's headers, an object of strings. Kafka's consumers get them as the record's headers.",
-);
+pub(super) const HEADERS: Field =
+    field("headers", Object(&[]), "The message's headers, as strings. Kafka's consumers get them as record headers.");
 
 /// The body of a durable push.
 pub(crate) const DURABLE_PUSH: &[Field] = &[
@@ -269,8 +277,7 @@ pub(crate) const DURABLE_PUSH: &[Field] = &[
     field(
         "spool",
         Boolean,
-        "Whether the messages may be `buffered`; true by default, except for a push with `ifQueueIds` or \
-         `kafkaBatches`.",
+        "Whether the messages may be `buffered`; true by default. They never are with `ifQueueIds` or `kafkaBatches`.",
     ),
     field(
         "kafkaBatches",
@@ -294,11 +301,7 @@ pub(crate) const DURABLE_PUSH: &[Field] = &[
 ];
 
 const ACK_MEMBERS: [Field; 6] = [
-    field(
-        "transactionId",
-        Text,
-        "The message's transaction id. Under a partition's lease, completing a message also completes those before it.",
-    ),
+    field("transactionId", Text, "The message's transaction id."),
     field("partitionId", Text, "The id of its partition."),
     field(
         "status",
@@ -331,16 +334,21 @@ pub(crate) const DURABLE_ACK: &[Field] = &[
 pub(crate) const DURABLE_ACKS: &[Field] =
     &[DURABLE_GROUP, DURABLE_GROUP_ALIAS, field("acknowledgments", Objects(&ACK_MEMBERS), "The acks, in order.")];
 
-const NAMESPACE: Field =
-    required("ns", Text, "The key's namespace: 1 to 64 characters of `a-z`, `0-9`, `.`, `_` and `-`.");
+const NAMESPACE: Field = required(
+    "ns",
+    Text,
+    "The key's namespace: 1 to 64 characters of `a-z`, `0-9`, `.`, `_` and `-`, beginning with a letter or digit.",
+);
 const VALUE: Field = field("value", Any, "Any JSON value of up to 65,536 bytes. It is kept exactly as it was sent.");
-const KEY_TTL: Field =
-    field("ttlSeconds", Integer(1), "Seconds until the key expires. A write needs either this or `forever`.");
+const KEY_TTL: Field = field(
+    "ttlSeconds",
+    Integer(1),
+    "Seconds until the key expires. A write needs this or `forever`, but `incr` applies them only to a new key.",
+);
 const FOREVER: Field = field("forever", Boolean, "Whether the key never expires.");
 const EXPECT: Field =
     field("expect", Integer(0), "The version that the key must have. 0 means that it must not exist.");
-const REQUIRED: Field =
-    field("required", Boolean, "Whether nothing at all is written if this operation has no effect.");
+const REQUIRED: Field = field("required", Boolean, "Whether nothing is written if this operation has no effect.");
 
 const KEY_OP: &[Field] = &[
     required(
@@ -403,8 +411,7 @@ pub(crate) const LOCKS: &[Field] = &[required(
     "Up to 64 operations, each on a different lock, with 4,096 slots together.",
 )];
 
-const ROWS: Field =
-    field("limit", Integer(1), "The maximum number of rows to return; 100 by default, and 1,000 at most.");
+const ROWS: Field = field("limit", Integer(1), "The maximum number of rows; 100 by default, and 1,000 at most.");
 const NEXT_AFTER: Field = field("after", Text, "The `nextAfter` of the previous page.");
 
 /// The query of the list of locks.
@@ -454,7 +461,7 @@ pub(crate) const TRANSACTION: &[Field] = &[
                     QUEUE,
                     PARTITION,
                     field("payload", Any, "Any JSON value; `{}` by default."),
-                    field("transactionId", Text, "If a message with this id is stored already, nothing is committed."),
+                    field("transactionId", Text, "A duplicate within `dedupWindowSeconds` rolls the transaction back."),
                     field("traceId", Text, "A UUID that comes back with the message."),
                     HEADERS,
                     KAFKA_TIMESTAMP,
@@ -486,7 +493,11 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
     QUEUE,
     field("namespace", Text, "A name that several queues share, for pops across them."),
     field("task", Text, "A second shared name, used like `namespace`."),
-    field("mode", Text, "`replace` sets options that are not named back to their defaults."),
+    field(
+        "mode",
+        Text,
+        "`replace` resets the options that are not named, but keeps Kafka's partitions and most topic configs.",
+    ),
     field(
         "ifAbsent",
         Boolean,
@@ -551,7 +562,8 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
             field(
                 "maxSize",
                 Integer(0),
-                "With `QUEEN_JOB_OPTIONS`: a push beyond this many pending messages gets 429. 0, the default, is no limit.",
+                "With `QUEEN_JOB_OPTIONS`: a push beyond this many pending messages gets 429, unless none are \
+                 pending. 0, the default, is no limit.",
             ),
             field(
                 "priority",
@@ -603,9 +615,10 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
             field(
                 "deadLetterQueue",
                 Boolean,
-                "Whether dead letters are kept. They are unless this and `dlqAfterMaxRetries` are both false.",
+                "Whether a message without retries left becomes a dead letter. It does unless this and \
+                 `dlqAfterMaxRetries` are both false.",
             ),
-            field("dlqAfterMaxRetries", Boolean, "The same as `deadLetterQueue`: either keeps them."),
+            field("dlqAfterMaxRetries", Boolean, "See `deadLetterQueue`."),
             field(
                 "kafkaPartitions",
                 Word(&["numbered", "ranked"]),
@@ -681,12 +694,14 @@ pub(crate) const FETCH: &[Field] = &[
             field(
                 "atTimestamp",
                 Any,
-                "In place of `offset`, in all entries: finds the first message from this time on, in milliseconds since 1970, or with `\"max\"` the latest.",
+                "In place of `offset`, in all entries: finds the first message from this time on, in milliseconds \
+                 since 1970, or with `\"max\"` the first with the latest time.",
             ),
             field(
                 "maxBytes",
                 Integer(0),
-                "The maximum number of payload bytes from this partition; 1 MiB by default, and at most 8 MiB.",
+                "The maximum number of payload bytes from this partition; 1 MiB by default, and at most 8 MiB. The \
+                 first message may exceed it.",
             ),
         ]),
         "The partitions to read, 1 to 1,024.",
@@ -749,7 +764,8 @@ pub(crate) const DURABLE_QUEUES: &[Field] = &[
 ];
 
 /// The query of a durable depth.
-pub(crate) const DURABLE_DEPTH: &[Field] = &[GROUP, CONSUMER_GROUP];
+pub(crate) const DURABLE_DEPTH: &[Field] =
+    &[field("group", Text, "The consumer group; by default the slowest named one, if any."), CONSUMER_GROUP];
 
 /// The query of the list of partitions.
 pub(crate) const PARTITIONS: &[Field] = &[
@@ -757,13 +773,13 @@ pub(crate) const PARTITIONS: &[Field] = &[
     field("limit", Integer(0), "The maximum number of partitions; 610 by default."),
 ];
 
-const LIMIT: Field = field("limit", Integer(1), "The maximum number of rows to return.");
-const AFTER: Field =
-    field("after", Text, "Where the page begins. The `Link` header of the previous page has the value.");
+const LIMIT: Field = field("limit", Integer(1), "The maximum number of rows.");
+const GROUP_LIMIT: Field = field("limit", Integer(1), "About how many rows a page has.");
+const AFTER: Field = field("after", Text, "Where the page begins, from the previous page's `Link` header.");
 const OFFSET: Field = field("offset", Integer(0), "How many rows to skip, up to 10,000.");
 
 /// The query of the consumer groups.
-pub(crate) const GROUPS: &[Field] = &[LIMIT, AFTER];
+pub(crate) const GROUPS: &[Field] = &[GROUP_LIMIT, AFTER];
 
 /// The query of the lagging consumer groups.
 pub(crate) const LAGGING_GROUPS: &[Field] = &[
@@ -772,7 +788,7 @@ pub(crate) const LAGGING_GROUPS: &[Field] = &[
         Integer(0),
         "Only partitions whose oldest message to consume is older than this; 3,600 by default.",
     ),
-    LIMIT,
+    GROUP_LIMIT,
     AFTER,
 ];
 
@@ -821,7 +837,7 @@ pub(crate) const PAGE: &[Field] = &[LIMIT, OFFSET];
 
 /// The query of the status.
 pub(crate) const STATUS: &[Field] = &[
-    field("from", Text, "The `from` of `timeRange` in the response; an hour ago by default."),
+    field("from", Text, "The `from` of `timeRange` in the response; an hour before `to` by default."),
     field("to", Text, "The `to` of `timeRange` in the response; now by default."),
 ];
 
@@ -875,7 +891,7 @@ pub(crate) const REDRIVE: &[Field] = &[
          Newer dead letters are left alone.",
     ),
     field("toQueue", Text, "The queue to put them into; the one that they are from by default."),
-    field("groupOnly", Boolean, "Whether only `consumerGroup` gets them again. By default every group does."),
+    field("groupOnly", Boolean, "Whether only `consumerGroup` gets them again."),
     LETTER_LIMIT,
 ];
 
@@ -929,19 +945,19 @@ pub(crate) const SLOW: &[Field] = &[
     field(
         "limit",
         Integer(1),
-        "The maximum number of requests to return; 100 by default. If there are more, each cause gets its share.",
+        "The maximum number of requests; 100 by default. If there are more, each cause gets its share.",
     ),
     OF_CLUSTER,
     OF_MEMBER,
 ];
 
 /// The body of a switch.
-pub(crate) const SWITCH: &[Field] = &[required("enabled", Boolean, "Whether it is on from now on.")];
+pub(crate) const SWITCH: &[Field] = &[required("enabled", Boolean, "Whether to switch it on.")];
 
 /// The body that turns features on.
 pub(crate) const FEATURES: &[Field] = &[
-    field("enable", Texts, "The names of the features to turn on. All others stay as they are."),
-    field("disable", Texts, "The names of the features to turn off. A request has either this or `enable`."),
+    field("enable", Texts, "The features to turn on. All others stay as they are."),
+    field("disable", Texts, "The features to turn off. A request has either this or `enable`."),
 ];
 
 /// The body of a tenant's grant.
@@ -968,6 +984,6 @@ pub(crate) const DURABLE_LIMITS: &[Field] = &[
 
 /// The query of what tenants have used of durable queues.
 pub(crate) const DURABLE_USAGE: &[Field] = &[
-    field("limit", Integer(1), "The maximum number of tenants to return; 1,000 by default and at most."),
+    field("limit", Integer(1), "The maximum number of tenants; 1,000 by default and at most."),
     field("after", Text, "Only tenants after this one."),
 ];

@@ -6,19 +6,15 @@ use super::{
     field, required,
 };
 
-const QUERY_ID: Field = required("query_id", Text, "The id that the registration has returned.");
+const QUERY_ID: Field = required("query_id", Text, "The id from its registration.");
 const PARTITION_ID: Field = required("partition_id", Text, "The `partitionId` of the partition's messages.");
 const GROUP: Field = field("consumer_group", Text, "The consumer group; `streams.` and the query's name by default.");
 
 pub(crate) const STREAM_QUERY: &[Field] = &[
     required("name", Text, "The query's name, of up to 512 bytes. Runners with one name share their state."),
     required("source_queue", Text, "The queue that it consumes."),
-    field("sink_queue", Text, "The queue that it pushes to. The caller needs Write on it."),
-    required(
-        "config_hash",
-        Text,
-        "Identifies its operators. If it differs from the registered hash, the response is 409 unless `reset` is set.",
-    ),
+    field("sink_queue", Text, "The queue that it pushes to."),
+    required("config_hash", Text, "Identifies its operators. Changing it needs `reset`."),
     field("reset", Boolean, "True deletes the query's state. Its consumer group stays where it is."),
 ];
 
@@ -50,7 +46,7 @@ pub(crate) const STREAM_CYCLE: &[Field] = &[
             field("partition", Text, "The partition's name; `Default` if it is missing or empty."),
             field("payload", Any, "Any JSON value; `{}` by default."),
             field("data", Any, "The same as `payload`."),
-            field("transactionId", Text, "If the partition has a message with this id, the item is left out."),
+            field("transactionId", Text, "A duplicate within `dedupWindowSeconds` is left out."),
             field("messageId", Text, "The `transactionId` of an item without one."),
             HEADERS,
         ]),
@@ -61,7 +57,7 @@ pub(crate) const STREAM_CYCLE: &[Field] = &[
         Object(&[
             required("leaseId", Text, "The lease of a pop or of a claim. It has to be live."),
             field("transactionId", Text, "The last message that was consumed. It has to be among the leased ones."),
-            field("status", Text, "`completed` by default. Any other ends the lease, and the messages come again."),
+            field("status", Text, "`completed` by default. A failure ends the lease, and the messages come again."),
             field("count", Integer(0), "How many messages were consumed."),
         ]),
         "The ack of the cycle's input. Without it, the cycle needs no lease.",

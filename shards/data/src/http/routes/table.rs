@@ -139,7 +139,7 @@ routes! {
         => queues(call), role Read, audit No, quota No, rights [Clearance]
         as "none, but it leaves out the queues without Describe",
         answer Json(&ephemeral::QUEUES), 200 r#"{"queues":[],"count":0,"cellBytes":0}"#;
-    /// Counts the messages that a queue holds.
+    /// Counts a queue's messages on this broker.
     Depth "depth" Ephemeral Read ["/api/v1/ephemeral/queues/:queue/depth"], query DEPTH,
         => depth(call), role Read, audit No, quota No, rights [Queue(Describe), Group(Describe)]
         as "Describe on the queue, and on the group if one is named",
@@ -164,7 +164,7 @@ routes! {
         as "Read on the queue and on the group",
         answer Json(&consuming::ACKED), 200 r#"[{"index":0,"transactionId":"order-8","success":true,"error":null,"leaseReleased":true,"dlq":false,"noop":false}]"#;
     /// Acknowledges several messages. Completing one also completes those before it in its partition, unless one of
-    /// them fails in the same call: then that one and all after it come back. With leases per message, each ack settles
+    /// them fails in the same call: then all after the failed one come back. With leases per message, each ack settles
     /// only its own message.
     DurableAckBatch "durable_ack_batch" Durable Post ["/api/v1/ack/batch"], body DURABLE_ACKS,
         => durable_ack_batch(call, out), role ReadWrite, audit No, quota No, rights [Group(Read), Clearance]
@@ -175,7 +175,7 @@ routes! {
         => transaction(call, out), role ReadWrite, audit LockBreaks, quota Produce, rights [Items]
         as "what each of its parts needs", errors [400, 403, 413, 429, 503] TRANSACTION,
         answer Json(&consuming::TRANSACTION), 200 r#"{"transactionId":"01a22c71-9d0e-7c5b-a3f1-6c0b7d1e2f34","success":true,"results":[{"index":0,"type":"ack","success":true,"transactionId":"order-8","error":null,"dlq":false},{"index":1,"type":"push","success":true,"transactionId":"invoice-8","messageId":"01a22c71-9d11-7000-8000-020000000000","queueName":"invoices"}]}"#;
-    /// Reads and changes keys, all or nothing.
+    /// Reads and changes keys in one commit.
     Keys "keys" Durable Post ["/api/v1/kv"], body KEYS,
         => keys(call, out), role ReadWrite, audit LockBreaks, quota No, rights [Items]
         as "Read on each key, and Write too for a change", errors [400, 413, 503] KEYS,
@@ -225,7 +225,7 @@ routes! {
         => timers(call, out), role ReadWrite, audit No, quota No, rights [Items] as "Read and Write on the queue",
         errors [400, 503] KEYS,
         answer Json(&timers::RESULT), 200 r#"{"ok":true,"status":"cancelled","queue":"reminders","timerKey":"order-8","txn":"remind-8"}"#;
-    /// Extends a lease. A lease that would end later anyway stays as it is.
+    /// Extends a lease.
     ExtendLease "lease_extend" Durable Post ["/api/v1/lease/:lease/extend"], body EXTEND,
         => extend_lease(call), role ReadWrite, audit No, quota No, rights [Clearance]
         as "Read on the queue and on the group",
@@ -256,7 +256,7 @@ routes! {
     Fetch "fetch" Durable Post ["/api/v1/fetch"], query PAYLOADS, body FETCH, waits WaitingFetch "fetch_wait",
         tags [Undoable],
         => fetch(call), role ReadWrite, audit No, quota Consume, rights [AnyOf(&[Queue(Read), Queue(Describe)])]
-        as "Read on each queue, or Describe for offsets alone",
+        as "Read on each queue, or Describe for `atTimestamp` and `watch`",
         answer Json(&topics::FETCHED), 200 r#"{"entries":[{"queue":"orders","partition":"eu","records":[],"highWatermark":0,"logStartOffset":0}]}"#;
     /// Lists the partitions that were written to since a time.
     ChangedPartitions "partitions_changed" Durable Post ["/api/v1/partitions/changed"], body CHANGED, tags [Undoable],
@@ -288,7 +288,8 @@ routes! {
     Partitions "partitions" Durable Read ["/api/v1/resources/partitions"], query PARTITIONS,
         => read_resource(call), role Read, audit No, quota No, rights [Filter(Describe)],
         answer Json(&queues::PARTITIONS), 200 r#"{"partitions":[]}"#;
-    /// Lists the consumer groups of each queue, and how far they are behind. The header `Link` has the next page.
+    /// Lists the consumer groups of each durable queue, and how far they are behind. The header `Link` has the next
+    /// page.
     ConsumerGroups "groups" Durable Read ["/api/v1/consumer-groups"], query GROUPS,
         => consumer_groups(call), role Read, audit No, quota No, rights [Clearance]
         as "none, but it leaves out the groups and queues without Describe",
@@ -298,16 +299,16 @@ routes! {
         => consumer_groups(call), role Read, audit No, quota No, rights [Clearance]
         as "none, but it leaves out the groups and queues without Describe",
         answer Json(&groups::LAGGING), 200 r#"[{"consumer_group":"billing","kind":"group","queue_name":"orders","partition_name":"eu","partition_id":"01a22c71-876f-7782-b533-e4d9568608bb","worker_id":null,"offset_lag":2,"time_lag_seconds":7200,"lag_hours":2.0,"oldest_unconsumed_at":"2026-11-30T03:41:44.750Z","last_consumed_at":null}]"#;
-    /// Shows a consumer group in each partition of each queue. The header `Link` has the next page.
+    /// Shows a consumer group in each partition of each durable queue. The header `Link` has the next page.
     ConsumerGroup "durable_group" Durable Read ["/api/v1/consumer-groups/:group"], query GROUPS,
         => consumer_groups(call), role Read, audit No, quota No, rights [Group(Describe), Clearance]
         as "Describe on the group; it leaves out the queues without Describe",
         answer Json(&groups::GROUP), 200 r#"{"orders":{"kind":"group","conflation":false,"partitions":[{"partition":"eu","workerId":null,"totalConsumed":5,"offsetLag":2,"timeLagSeconds":7,"leaseActive":false,"lastConsumedAt":null}]}}"#;
-    /// Deletes a consumer group on all queues.
+    /// Deletes a consumer group on all durable queues.
     DeleteConsumerGroup "durable_group_delete" Durable Delete ["/api/v1/consumer-groups/:group"], query DELETE_GROUP,
         => delete_consumer_group(call), role Admin, audit Line, quota No, rights [Group(Delete)],
         answer Json(&groups::DELETED), 200 r#"{"success":true,"consumerGroup":"billing","deletedPartitions":3,"metadataDeleted":true}"#;
-    /// Deletes a consumer group on one queue.
+    /// Deletes a consumer group on one durable queue.
     DeleteQueueGroup "queue_group_delete" Durable Delete ["/api/v1/consumer-groups/:group/queues/:queue"],
         query DELETE_GROUP,
         => delete_consumer_group(call), role Admin, audit Line, quota No, rights [Group(Delete), Queue(Read)],
@@ -328,12 +329,13 @@ routes! {
     ReleaseLease "lease_release" Durable Post ["/api/v1/consumer-groups/:group/queues/:queue/leases/:id/release"],
         => release_lease(call), role ReadWrite, audit Line, quota No, rights [Queue(Read), Group(Read)],
         answer Json(&holders::RELEASED), 200 r#"{"success":true,"consumerGroup":"billing","queueName":"orders","released":true,"partitions":1,"messages":3}"#;
-    /// Lists the members of a Kafka group with their partitions, whichever broker coordinates it.
+    /// Lists the members of a Kafka group with their partitions, whichever broker coordinates it. The list is empty for
+    /// a facade's group.
     GroupMembers "group_members" Durable Read ["/api/v1/consumer-groups/:group/members"], query KAFKA_MEMBERS, tags [OfPage],
         => list_kafka_members(call), role Read, audit No, quota No, rights [Group(Describe), Clearance]
         as "Describe on the group; it leaves out the queues without Describe",
         answer Json(&holders::MEMBERS), 200 r#"{"group":"billing","members":[{"clientId":"billing-1","host":"10.0.0.7","instanceId":null,"assignment":[{"queue":"orders","partitions":[0,1]}]}],"more":false}"#;
-    /// Sets where a consumer group starts in partitions that are new to it.
+    /// Sets where an existing consumer group starts in partitions that are new to it.
     SubscribeGroup "group_subscription" Durable Post ["/api/v1/consumer-groups/:group/subscription"], body SUBSCRIPTION,
         => subscribe_consumer_group(call), role ReadWrite, audit Line, quota No, rights [Group(Read), Clearance]
         as "Read on the group; it skips the queues without Read",
@@ -354,11 +356,11 @@ routes! {
     MessageTraces "traces" Durable Read ["/api/v1/traces/:partition/:transaction"], query PAGE,
         => traces(call), role Read, audit No, quota No, rights [Partition(Read)],
         answer Json(&messages::TRACES), 200 r#"{"traces":[{"id":"01a22c71-883a-7e60-b423-f19a512e55f3","data":{"step":"paid"},"event_type":"info","consumer_group":"billing","trace_names":["checkout"],"worker_id":null,"created_at":"2026-11-30T05:41:44.750Z"}]}"#;
-    /// Sums up the 1,000 newest queues.
+    /// Sums up the 1,000 newest durable queues.
     DurableStatus "durable_status" Durable Read ["/api/v1/status"], query STATUS,
         => durable_status(call), role Read, audit No, quota No, rights [Filter(Describe)],
         answer Json(&status::SUMS), 200 r#"{"timeRange":{"from":"2026-11-30T04:41:44.750Z","to":"2026-11-30T05:41:44.750Z"},"bucketMinutes":1,"pointCount":0,"statsAge":0,"throughput":[],"workers":[],"queues":[],"messages":{"total":0,"pending":0,"processing":0,"completed":0,"failed":null,"deadLetter":0},"leases":{"active":0,"partitionsWithLeases":0,"totalBatchSize":0},"deadLetterQueue":{"totalMessages":0,"currentMessages":0,"affectedPartitions":0},"errors":{"dlqMessages":0}}"#;
-    /// Lists the queues with their counts, newest first.
+    /// Lists the durable queues with their counts, newest first.
     QueueStatuses "queue_statuses" Durable Read ["/api/v1/status/queues"], query QUEUE_STATUSES,
         => durable_status(call), role Read, audit No, quota No, rights [Filter(Describe)],
         answer Json(&status::QUEUES), 200 r#"{"queues":[],"pagination":{"limit":100,"offset":0}}"#;
@@ -367,7 +369,7 @@ routes! {
         => durable_status(call), role Read, audit No, quota No, rights [Queue(Describe)]
         as "Describe on the queue, and DescribeConfigs for its options",
         answer Json(&status::QUEUE), 200 r#"{"queue":{"id":"01a22c71-875d-7a41-8c0e-3f1b6d2a9e57","name":"orders","namespace":"orders","task":"","createdAt":"2026-11-30T05:41:44.750Z","priority":0,"config":{"leaseTime":300,"retryLimit":3,"retryDelay":1000,"ttl":3600,"maxQueueSize":0,"deadLetterQueue":true}},"totals":{"messages":{"total":0,"pending":0,"processing":0,"completed":0,"failed":null,"deadLetter":0}},"partitions":[]}"#;
-    /// Says whether pushes can be stored. It also counts what is in this broker's spool.
+    /// Says whether the store is reachable, and counts what is in this broker's spool.
     BufferStatus "buffer_status" Durable Read ["/api/v1/status/buffers"],
         => buffer_status(call, out), role Read, audit No, quota No, rights [Clearance]
         as "none, but it leaves out the counts without Describe on all queues",
@@ -384,7 +386,7 @@ routes! {
     LetterErrors "dlq_errors" Durable Read ["/api/v1/dlq/errors"], query LETTER_ERRORS, tags [OfPage],
         => letter_errors(call), role Read, audit No, quota No, rights [Queue(Read)],
         answer Json(&messages::LETTER_ERRORS), 200 r#"{"queue":"orders","counted":3,"errors":[{"errorId":"81d292cf57bc42423bff666c618b7aa7","error":"no such customer","truncated":false,"count":3}],"other":0,"exact":true,"start":"1796017304750000-0-0-00000000-0000-0000-0000-000000000000","next":null}"#;
-    /// Deletes the dead letters that match. `remaining` counts those that are left, up to 10,000.
+    /// Deletes the dead letters that match, for up to 10 seconds. `remaining` counts those that are left, up to 10,000.
     DeleteLetters "dlq_delete" Durable Delete ["/api/v1/dlq"], query DELETE_LETTERS,
         => delete_letters(call), role ReadWrite, audit Line, quota No, rights [Queue(Delete)],
         answer Json(&messages::LETTERS_DELETED), 200 r#"{"queue":"orders","deleted":3,"remaining":0}"#;
@@ -403,7 +405,7 @@ routes! {
     Message "message" Durable Read ["/api/v1/messages/:partition/:transaction"], query PAYLOADS,
         => message(call), role Read, audit No, quota No, rights [Partition(Read)],
         answer Json(&messages::MESSAGE), 200 r#"{"id":"01a22c71-8773-7000-8000-010000000000","transactionId":"order-8","partitionId":"01a22c71-876f-7782-b533-e4d9568608bb","partition":"eu","queue":"orders","queuePath":"orders/eu","namespace":"orders","task":"","status":"pending","traceId":null,"producerSub":null,"createdAt":"2026-11-30T05:41:44.750Z","leaseExpiresAt":null,"data":{"order":8},"payload":{"order":8},"isEncrypted":false,"errorMessage":null,"retryCount":0,"mode":{"type":"none","hasQueueMode":false,"busGroupsCount":0},"queueConfig":{"leaseTime":60,"retryLimit":3,"retryDelay":1000,"ttl":3600,"priority":0},"consumerGroups":[]}"#;
-    /// Deletes the dead letter of a message. The message itself stays where it is.
+    /// Deletes all groups' dead letters of a message. The message itself stays.
     DeleteLetter "message_delete" Durable Delete ["/api/v1/messages/:partition/:transaction"],
         => delete_letter(call), role ReadWrite, audit Line, quota No, rights [Partition(Delete)], errors [404] LETTER,
         answer Json(&messages::LETTER_DELETED), 200 r#"{"success":true,"partitionId":"01a22c71-876f-7782-b533-e4d9568608bb","transactionId":"order-8","message":"Dead letter deleted"}"#;
@@ -468,7 +470,7 @@ routes! {
     ChangeUser "user_change" Users Put ["/api/v1/access/users/:user"], body USER,
         => change_user(call), role Admin, audit User, quota No, rights [Cluster(Alter)],
         answer Json(&access::USER), 200 r#"{"name":"shop","roles":[],"keys":[{"id":"5f0c2a9e41b7d368","createdAt":"2026-11-30T05:41:44.000Z","expiresAt":null}],"scram":[],"subjects":[]}"#;
-    /// Removes a user with its credentials, and closes its connections. Its rules stay.
+    /// Removes a user with its credentials, and cuts off its clients. Its rules stay.
     DeleteUser "user_delete" Users Delete ["/api/v1/access/users/:user"],
         => change_user(call), role Admin, audit Line, quota No, rights [Cluster(Alter)],
         answer Json(&access::USER_DELETED), 200 r#"{"name":"shop","deleted":true,"rules":1}"#;
@@ -476,7 +478,7 @@ routes! {
     AddApiKey "api_key_add" Users Post ["/api/v1/access/users/:user/keys"], body API_KEY,
         => change_api_keys(call), role Admin, audit Line, quota No, rights [Cluster(Alter)],
         answer Json(&access::NEW_KEY), 201 r#"{"id":"5f0c2a9e41b7d368","createdAt":"2026-11-30T05:41:44.000Z","expiresAt":null,"apiKey":"queen_5f0c2a9e41b7d368_…"}"#;
-    /// Removes an API key, and closes its connections.
+    /// Removes an API key, and cuts off its clients.
     DeleteApiKey "api_key_delete" Users Delete ["/api/v1/access/users/:user/keys/:id"],
         => change_api_keys(call), role Admin, audit Line, quota No, rights [Cluster(Alter)],
         answer Json(&access::KEY_DELETED), 200 r#"{"id":"5f0c2a9e41b7d368","deleted":true}"#;
@@ -552,8 +554,8 @@ routes! {
     Maintenance "maintenance" System Read ["/api/v1/system/maintenance"],
         => maintenance(call), role Admin, audit No, quota No, rights [],
         answer Json(&system::MAINTENANCE), 200 r#"{"maintenanceMode":false,"popMaintenanceMode":false,"bufferedMessages":0,"bufferHealthy":true,"bufferStats":{"pendingCount":0,"failedCount":0,"dbHealthy":true,"failedFiles":{"count":0,"totalBytes":0,"totalMB":0,"failoverCount":0,"qos0Count":0}}}"#;
-    /// Switches push maintenance on or off. While it is on, HTTP pushes go to the spool by default, and other writers
-    /// of messages get 503.
+    /// Switches push maintenance on or off. While it is on, durable pushes over HTTP go to the spool by default, and
+    /// other HTTP writers of durable messages get 503.
     SwitchMaintenance "maintenance_switch" System Post ["/api/v1/system/maintenance"], body SWITCH,
         => maintenance(call), role Admin, audit Line, quota No, rights [],
         answer Json(&system::PUSH_MAINTENANCE), 200 r#"{"maintenanceMode":true,"bufferedMessages":0,"bufferHealthy":true,"message":"Push maintenance is on: durable pushes are spooled until it is off"}"#;
@@ -621,11 +623,12 @@ routes! {
     Status "status" Node Read ["/status"],
         => report(call), role Read, audit No, quota No, rights [],
         answer Json(&node::STATUS), 200 "";
-    /// Shows this broker's totals as JSON: requests, messages, memory and CPU time.
+    /// Shows this broker's totals as JSON: requests and messages without Kafka's, memory and CPU time.
     Metrics "metrics" Node Read ["/metrics"],
         => report(call), role Read, audit No, quota No, rights [],
         answer Json(&node::METRICS), 200 r#"{"uptime":0.435,"requests":{"total":146,"rate":146.0},"messages":{"total":45,"rate":45.0},"database":{"poolSize":1,"idleConnections":1,"waitingRequests":0},"memory":{"rss":42086400,"heapTotal":42086400,"heapUsed":384,"external":0,"arrayBuffers":0},"cpu":{"user":110000,"system":50000}}"#;
-    /// Counts the durable messages that this broker stored in each of the last 24 hours.
+    /// Counts the durable messages that this broker stored in each of the last 24 hours, without Kafka's records and
+    /// timers.
     Analytics "analytics" Node Read ["/api/v1/status/analytics"],
         => report(call), role Read, audit No, quota No, rights [],
         answer Json(&status::STORED_BY_HOUR), 200 r#"{"interval":"hour","from":"2026-11-30T05:00:00Z","to":"2026-11-30T06:00:00Z","dataPoints":[{"timestamp":"2026-11-30T05:00:00Z","messages":7}]}"#;
@@ -633,7 +636,7 @@ routes! {
     SystemMetrics "system_metrics" Node Read ["/api/v1/analytics/system-metrics"],
         => report(call), role Read, audit No, quota No, rights [],
         answer Json(&status::SYSTEM_METRICS), 200 r#"{"timeRange":{"from":"2026-11-30T05:00:00Z","to":"2026-11-30T06:00:00Z"},"bucketMinutes":60,"pointCount":1,"replicaCount":1,"replicas":[{"hostname":"a","port":6632,"workerId":0,"timeSeries":[{"timestamp":"2026-11-30T05:00:00Z","sampleCount":1,"metrics":{"cpuUserUs":110000,"cpuSystemUs":50000,"memoryRssBytes":42086400,"connections":1,"requests":146}}]}]}"#;
-    /// Counts the durable requests and messages of this broker and of each of its shards.
+    /// Counts this broker's durable requests and messages by shard, without Kafka's.
     WorkerMetrics "worker_metrics" Node Read ["/api/v1/analytics/worker-metrics"],
         => report(call), role Read, audit No, quota No, rights [],
         answer Json(&status::WORKER_METRICS), 200 r#"{"timeRange":{"from":"2026-11-30T05:00:00Z","to":"2026-11-30T06:00:00Z"},"bucketMinutes":60,"pointCount":1,"summary":{"totalPushRequests":13,"totalPopRequests":14,"totalAckRequests":4,"totalPushMessages":22,"totalPopMessages":15,"totalAckMessages":8},"timeSeries":[{"timestamp":"2026-11-30T05:00:00Z","pushMessages":22}],"workers":[{"workerId":0,"totalPushRequests":13,"totalPopRequests":14,"totalAckRequests":4,"totalPushMessages":22,"totalPopMessages":15,"totalAckMessages":8}],"queues":[]}"#;
