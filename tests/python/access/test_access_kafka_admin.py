@@ -90,6 +90,21 @@ def test_filters_select_rules_as_in_kafka(site, tmp_path):
         wait_for_audit(tmp_path, action, "done", "QUEEN_OPERATOR_KEY", 'Allow User:test Read on Group "orders"')
 
 
+def test_a_refused_change_of_configs_or_partitions_is_audited_unless_it_only_validates(site, tmp_path):
+    for name, validate_only in ("dry-run", True), ("orders", False):
+        resources = [{"resource_type": 2, "resource_name": name, "configs": []}]
+        changes = {
+            "AlterConfigs": {"resources": resources},
+            "IncrementalAlterConfigs": {"resources": resources},
+            "CreatePartitions": {"topics": [{"name": name, "count": 5, "assignments": None}], "timeout_ms": 60_000},
+        }
+        for action, fields in changes.items():
+            site.user.ask(request(action, validate_only=validate_only, **fields))
+    for action in changes:
+        wait_for_audit(tmp_path, f'"{action}"', "TOPIC_AUTHORIZATION_FAILED", '"test"', "orders")
+    assert "dry-run" not in (tmp_path / "audit").read_text()
+
+
 def test_a_bad_rule_fails_alone_and_a_filter_fails_its_request(site):
     def codes(*rules):
         return [result.error_code for result in site.admin.ask(creation(rules)).results]

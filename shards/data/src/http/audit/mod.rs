@@ -1,4 +1,4 @@
-//! The audit log: one line for each request that deletes, resets or reconfigures something. It says who sent the
+//! The audit log: one line for each administrative request, such as deleting a queue. It says who sent the
 //! request, from where, what it asked for, and how it ended.
 
 mod rest;

@@ -20,7 +20,7 @@ const DELETE: i8 = 1;
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: whole::Request<'a>) -> whole::Response<'a> {
     let repeated =
         remove_repeats(&mut request.resources, |resource| (resource.resource_type, resource.resource_name)).await;
-    let responses = for_each(request.resources, async |mut resource| {
+    let responses = for_each(request.resources.into_iter().enumerate(), async |(place, mut resource)| {
         let key = (resource.resource_type, resource.resource_name);
         let has_repeats =
             repeated.contains(&key) || !remove_repeats(&mut resource.configs, |config| config.name).await.is_empty();
@@ -30,7 +30,7 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: whole::Req
                 config::alter(configs, definition(resource.resource_type, config.name)?, SET, config.value)
             })
         });
-        describe(key, altered.await)
+        describe(key, altered.await.inspect_err(|error| call.audit_refusal(place, key.1, request.validate_only, error)))
     });
     whole::Response { throttle_time_ms: 0, responses: responses.await }
 }
@@ -41,7 +41,7 @@ pub(super) async fn serve_incremental<'a>(
 ) -> incremental::Response<'a> {
     let repeated =
         remove_repeats(&mut request.resources, |resource| (resource.resource_type, resource.resource_name)).await;
-    let responses = for_each(request.resources, async |mut resource| {
+    let responses = for_each(request.resources.into_iter().enumerate(), async |(place, mut resource)| {
         let key = (resource.resource_type, resource.resource_name);
         let has_repeats =
             repeated.contains(&key) || !remove_repeats(&mut resource.configs, |config| config.name).await.is_empty();
@@ -54,7 +54,7 @@ pub(super) async fn serve_incremental<'a>(
                 }
             })
         });
-        describe(key, altered.await)
+        describe(key, altered.await.inspect_err(|error| call.audit_refusal(place, key.1, request.validate_only, error)))
     });
     incremental::Response { throttle_time_ms: 0, responses: responses.await }
 }

@@ -544,6 +544,13 @@ impl<'c, H: Host> Call<'c, H> {
         *self.kafka.counters.borrow_mut().errors.entry(code.name().unwrap_or_default()).or_default() += 1;
     }
 
+    /// Audits the refusal of the change at this place of a request. A change that is made is audited where it is stored.
+    fn audit_refusal(self, place: usize, name: &str, validate_only: bool, error: &KafkaError) {
+        if place < CHANGES_MAX && !validate_only {
+            self.audit(name, error.code);
+        }
+    }
+
     /// Writes an administrative request to the audit log, unless the client is only sent to another coordinator.
     fn audit(self, name: &str, outcome: ErrorCode) {
         if matches!(outcome, ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_NOT_AVAILABLE) {
