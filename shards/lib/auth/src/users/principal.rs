@@ -9,7 +9,7 @@ use super::{
     rights::{Borrowed, Standing},
     verdicts::Question,
 };
-use crate::{Access, Credential, Identity, Proof};
+use crate::{Access, Credential, Identity, Proof, Roles};
 
 /// A refusal. Its text names what is missing, and no name that the request did not have.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -64,9 +64,15 @@ impl Principal {
     /// # Errors
     /// It may not.
     pub fn check(&self, access: Access, operation: Operation, resource: Resource<'_>) -> Result<(), Forbidden> {
-        let cause = match self.standing(&self.users.borrow_table()).decide(access, operation, resource) {
+        let table = self.users.borrow_table();
+        let standing = self.standing(&table);
+        let cause = match standing.decide(access, operation, resource) {
             Reason::Denied(_) => "a rule denies it",
             Reason::Nothing if self.is_revoked() => "its credential is revoked",
+            // A role allows requests, not operations: `write-only` does not allow all that needs Write.
+            Reason::Nothing if standing.roles != Roles::NONE => {
+                &format!("no rule allows it, and without one this request needs {}", access.requirement())
+            }
             Reason::Nothing => "no rule or role allows it",
             _ => return Ok(()),
         };
