@@ -233,6 +233,27 @@ def test_a_revocation_refuses_the_waiting_pop_of_an_exchange(operator, pool):
     assert waiting.result()["popError"]["code"] == "forbidden"
 
 
+def test_a_revocation_ends_a_call_that_waits_for_its_reply(operator, pool):
+    ann = operator.add_user("ann")
+    for revoke, inbox, expected in [
+        (operator.remove_rules, {}, 403),
+        (operator.remove_rules, {"replyTo": "_inbox.own"}, 403),
+        (operator.remove_user, {}, 401),
+    ]:
+        operator.allow("ann", "write", "q")
+        waiting = pool.submit(ann.call, "POST", f"{EPHEMERAL}/request", {"queue": "q", "payload": 1} | inbox)
+        [message] = operator.ok("GET", f"{EPHEMERAL}/pop?queue=q&wait=true&autoAck=true")["messages"]
+        revoke("ann")
+        operator.ok(*push(message["replyTo"], "late"))
+        status, answer = waiting.result()
+        assert status == expected and "may still be served" in answer["error"]
+
+
+def test_a_refusal_tells_a_user_with_a_role_which_role_it_lacks(operator):
+    status, answer = operator.add_user("ann", roles=["write-only"]).call("DELETE", "/api/v1/timers/q/key")
+    assert status == 403 and answer["error"].endswith("this request needs the role read-write or admin")
+
+
 def test_a_key_that_expires_ends_its_wait(operator):
     key = operator.ok("POST", "/api/v1/access/users", {"name": "ann", "roles": ["read-write"], "ttlSeconds": 2})["apiKey"]
     for _ in range(2):

@@ -264,4 +264,24 @@ def test_a_user_gets_no_reply_of_another_and_none_after_its_removal(start_broker
     connection.send([call(3)], key=bob.key)
     take(operator, 1)
     operator.remove_user("bob")
-    assert codes(connection.lines()) == {3: "no_reply"}
+    assert codes(connection.lines()) == {3: "invalid_token"}
+
+
+def test_a_revoked_right_ends_the_calls_of_its_queue_and_no_others(start_broker):
+    broker = start_broker(**USERS)
+    operator = Operator(broker.url)
+    ann = operator.add_user("ann", roles=["read-write"])
+    connection = Connection(broker).send([call(1), call(2, "other")], key=ann.key, pipelined=True)
+    assert connection.send([call(3, "other")], key=ann.key).lines() == [{"open": 2}]
+    inboxes = take(operator, 2, "other")
+    operator.deny("ann", "write", "unused")
+    operator.deny("ann", "write", "q")
+    # Clients send a batch again that is refused as a whole, so the refusal has to be a line.
+    response = connection.response()
+    refused = json.loads(response.readline())
+    assert (response.status, refused["id"], refused["status"]) == (200, 1, 403)
+    assert "may still be served" in refused["error"]
+    for number, inbox in inboxes.items():
+        reply(operator, inbox, number)
+        assert json.loads(response.readline()) == {"id": number, "reply": number}
+    assert response.read() == b""

@@ -14,7 +14,7 @@ use queen_ids::TenantId;
 use queen_listener::{kafka::unix_ms, net::stream::Stream};
 use queen_model::leases::{Holder, truncated_name};
 
-use super::guard::Guard;
+use super::{guard::Guard, routes::Route};
 use crate::shard::{
     Shard,
     calls::OpenCalls,
@@ -40,6 +40,18 @@ impl KeptHolder {
         // Behind a proxy, a connection has many callers.
         kept.take_if(|holder| holder.user.as_deref() != user.map(truncated_name));
         Arc::clone(kept.get_or_insert_with(|| Holder::new("http", address(), user, None)))
+    }
+}
+
+/// The queue of a connection's last call. Its next call to that queue then needs no allocation.
+#[derive(Default)]
+pub(crate) struct CalledQueue(RefCell<Option<Rc<str>>>);
+
+impl CalledQueue {
+    pub(super) fn set(&self, queue: &str) -> Rc<str> {
+        let mut kept = self.0.borrow_mut();
+        kept.take_if(|kept| **kept != *queue);
+        Rc::clone(kept.get_or_insert_with(|| queue.into()))
     }
 }
 
@@ -87,11 +99,14 @@ struct Known {
     /// The identity of that subject, and the generation of the users that has it.
     certified: RefCell<Option<(Rc<Identity>, u64)>>,
     pending: RefCell<Option<Pending>>,
+    called: CalledQueue,
 }
 
 /// A request whose response is still being made.
 struct Pending {
     guard: Guard,
+    /// The queue of a single call. Those of a batch are in its [`OpenCalls`].
+    called: Option<Rc<str>>,
     /// The generation of the users at its last check, and the outcome of that.
     generation: u64,
     verdict: Result<bool, ApiError>,
@@ -103,8 +118,8 @@ impl Client {
     fn known(&self, stream: &Stream) -> &Known {
         self.known.get_or_init(|| {
             let host = stream.tcp().peer_addr().ok().map(|address| address.ip());
-            let (certified, pending) = Default::default();
-            Box::new(Known { host, subject: stream.client_certificate(), certified, pending })
+            let (certified, pending, called) = Default::default();
+            Box::new(Known { host, subject: stream.client_certificate(), certified, pending, called })
         })
     }
 
@@ -127,15 +142,21 @@ impl Client {
         })
     }
 
+    /// `None` without users.
+    pub(super) fn called_queue(&self) -> Option<&CalledQueue> {
+        self.known.get().map(|known| &known.called)
+    }
+
     /// Keeps the guard of a request until its response is written. It was checked in this generation of the users.
-    pub(super) fn await_response(&self, guard: Guard, generation: u64, shard: &Shard) {
+    pub(super) fn await_response(&self, guard: Guard, route: Route, generation: u64, shard: &Shard) {
         let (Some(known), Some(principal)) = (self.known.get(), guard.principal()) else { return };
         // The wait of a JWT outlasts it, as it does without users.
         let expires_s = principal.identity().expires_s.filter(|_| principal.identity().proof.is_some());
         let ends_ms = expires_s.map_or(Millis::MAX, |expires_s| {
             shard.now_ms().saturating_add(expires_s.saturating_mul(1000).saturating_sub(unix_ms().unsigned_abs()))
         });
-        known.pending.replace(Some(Pending { guard, generation, verdict: Ok(true), ends_ms }));
+        let called = if route == Route::Request { known.called.0.borrow().clone() } else { None };
+        known.pending.replace(Some(Pending { guard, called, generation, verdict: Ok(true), ends_ms }));
     }
 
     /// Until when that request may wait, unless the rules change. `None` if its wait has to end now.
@@ -156,6 +177,12 @@ impl Client {
         pending.verdict.clone().err()
     }
 
+    /// Checks that the sender of that request may still call a queue.
+    pub(super) fn check_call(&self, queue: &str) -> Result<(), ApiError> {
+        let Some(known) = self.known.get() else { return Ok(()) };
+        known.pending.borrow().as_ref().map_or(Ok(()), |pending| pending.guard.check_call_again(queue))
+    }
+
     /// Ends that request. Returns its guard, and what [`Guard::check_again`] says.
     pub(super) fn take_pending(&self, shard: &Shard) -> Option<(Guard, Result<bool, ApiError>)> {
         let mut pending = self.known.get()?.pending.take()?;
@@ -168,7 +195,10 @@ impl Pending {
     fn check(&mut self, shard: &Shard) {
         let generation = shard.users.as_ref().map_or(0, |users| users.generation());
         if std::mem::replace(&mut self.generation, generation) != generation {
-            self.verdict = self.guard.check_again();
+            self.verdict = match &self.called {
+                Some(queue) => self.guard.check_call_again(queue).map(|()| true),
+                None => self.guard.check_again(),
+            };
         }
         if self.ends_ms != Millis::MAX && self.ends_ms <= shard.now_ms() {
             self.verdict = Err(ApiError::new(Code::TokenExpired, "The credential has expired during the request"));

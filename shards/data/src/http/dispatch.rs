@@ -155,6 +155,7 @@ impl Edge {
                 header_lines: &header_lines,
                 client: &|| stream.tcp().peer_addr().ok(),
                 calls: &client.calls,
+                called: client.called_queue(),
                 holder: &client.holder,
             };
             let Some(generation) = generation else { return Ok(self.dispatch(&call, out)?) };
@@ -167,7 +168,7 @@ impl Edge {
             match handled {
                 // Nothing takes a push back, and it counts for no quota afterwards.
                 HandlerOutcome::Pending(_) if route.has(Tag::OnlyPushes) => {}
-                HandlerOutcome::Pending(_) => client.await_response(call.guard, generation, self),
+                HandlerOutcome::Pending(_) => client.await_response(call.guard, route, generation, self),
                 _ => call.guard.count_response(out.bytes_since(mark), self),
             }
             Ok(handled)

@@ -161,6 +161,12 @@ impl Guard {
         Ok(granted.filter.as_ref().is_none_or(|filter| *filter == principal.rights()))
     }
 
+    /// The same for a call that waits for its reply.
+    pub(super) fn check_call_again(&self, queue: &str) -> Result<(), ApiError> {
+        self.check_again()?;
+        self.check(Operation::Write, Resource::Topic(queue))
+    }
+
     /// The caller's client quota, if it has one.
     #[inline]
     pub(crate) fn quota(&self, flow: Flow) -> Option<Quota> {

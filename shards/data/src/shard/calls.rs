@@ -80,9 +80,17 @@ impl EndedCalls {
     }
 }
 
+struct OpenCall {
+    operation: Operation,
+    /// The queue that its caller needs a right on. `None` without users.
+    queue: Option<Rc<str>>,
+}
+
 /// A connection's calls whose results it has not taken yet. Dropping it cancels them.
 pub(crate) struct OpenCalls {
-    by_id: HashMap<u64, Operation>,
+    by_id: HashMap<u64, OpenCall>,
+    /// No call was last checked before this generation of the users.
+    generation: u64,
     ended: Rc<EndedCalls>,
     memory: Reservation,
 }
@@ -91,7 +99,7 @@ impl OpenCalls {
     pub(crate) fn new(shard: &Shard) -> Self {
         let mut memory = shard.requests.reservation();
         memory.set_ephemeral(true);
-        Self { by_id: HashMap::new(), ended: Rc::default(), memory }
+        Self { by_id: HashMap::new(), generation: users_generation(shard), ended: Rc::default(), memory }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -125,6 +133,7 @@ impl OpenCalls {
     pub(crate) fn start(
         &mut self,
         id: u64,
+        queue: Option<Rc<str>>,
         shard: &Shard,
         start: impl FnOnce(&dyn Fn() -> WaiterId) -> Result<Operation, ApiError>,
     ) {
@@ -134,14 +143,14 @@ impl OpenCalls {
             Err(ApiError::new(Code::ParkedLimit, format!("The connection is at its limit of {OPEN_MAX} open calls")))
         };
         match started {
-            Ok(operation) => drop(self.by_id.insert(id, operation)),
+            Ok(operation) => drop(self.by_id.insert(id, OpenCall { operation, queue })),
             Err(error) => self.end_with(id, error),
         }
     }
 
     /// Ends a call without a reply, if it still waits.
     pub(crate) fn cancel(&mut self, id: u64) {
-        let Some(operation) = self.by_id.get_mut(&id) else { return };
+        let Some(OpenCall { operation, .. }) = self.by_id.get_mut(&id) else { return };
         match outcome_of(operation) {
             Some(outcome) => *operation = Operation::Ended(Some(outcome)),
             None => self.end_with(id, ApiError::no_reply()),
@@ -156,8 +165,28 @@ impl OpenCalls {
         }
     }
 
+    /// Whether the users or their rules have changed since the calls were checked.
+    pub(crate) fn needs_check(&self, shard: &Shard) -> bool {
+        self.generation != users_generation(shard)
+    }
+
+    /// Ends the calls whose queue `check` refuses, and drops the replies that they have got.
+    pub(crate) async fn check_again(&mut self, shard: &Shard, check: impl Fn(&str) -> Result<(), ApiError>) {
+        self.generation = users_generation(shard);
+        for id in Vec::from_iter(self.by_id.keys().copied()) {
+            if let Some(Err(refusal)) = self.by_id[&id].queue.as_deref().map(&check) {
+                // This lists the call as ended, unless it is listed already.
+                self.cancel(id);
+                let operation = Operation::Ended(Some(Outcome::Refused(refusal.for_queued_call())));
+                self.by_id.insert(id, OpenCall { operation, queue: None });
+            }
+            coop::spend(1);
+            rt::yield_if_spent().await;
+        }
+    }
+
     fn end_with(&mut self, id: u64, error: ApiError) {
-        self.by_id.insert(id, Operation::Ended(Some(Outcome::Refused(error))));
+        self.by_id.insert(id, OpenCall { operation: Operation::Ended(Some(Outcome::Refused(error))), queue: None });
         self.ended.ids.borrow_mut().push_back((id, None));
     }
 
@@ -179,7 +208,7 @@ impl OpenCalls {
             && let Some((id, charge)) = ids.pop_front()
         {
             // A call is listed twice if it has timed out in a pause of its start, and was then refused.
-            let Some(mut operation) = self.by_id.remove(&id) else { continue };
+            let Some(OpenCall { mut operation, .. }) = self.by_id.remove(&id) else { continue };
             let reply = match outcome_of(&mut operation) {
                 Some(Outcome::Replied(payload)) => Ok(payload),
                 Some(Outcome::Refused(error)) => Err(error),
@@ -197,6 +226,10 @@ impl OpenCalls {
         }
         results
     }
+}
+
+fn users_generation(shard: &Shard) -> u64 {
+    shard.users.as_ref().map_or(0, |users| users.generation())
 }
 
 fn memory_bytes(calls: usize) -> usize {

@@ -283,6 +283,12 @@ impl ApiError {
         Self::new(Code::NoReply, message)
     }
 
+    /// This refusal for a call that has lost its right while it waited. Unlike other refusals, it comes after the push.
+    pub(crate) fn for_queued_call(mut self) -> Self {
+        self.message.push_str("; the request may still be served, but its reply is dropped");
+        self
+    }
+
     /// The client connected while the node was stopping.
     pub(crate) fn stopping() -> Self {
         // The published Python client retries later only if the message contains the word "connection". It has to do

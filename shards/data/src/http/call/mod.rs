@@ -24,7 +24,7 @@ pub(crate) use self::{
 };
 use crate::{
     http::{
-        client::{KeptCalls, KeptHolder},
+        client::{CalledQueue, KeptCalls, KeptHolder},
         guard::Guard,
         ignored::{ignored_members, ignored_value},
         reply::{Reply, ReplySender, StopSignal, reply_channel},
@@ -92,6 +92,8 @@ pub(crate) struct Call<'r> {
     pub(crate) client: &'r dyn Fn() -> Option<SocketAddr>,
     /// The open calls of its connection.
     pub(crate) calls: &'r KeptCalls,
+    /// Where a call notes its queue, for a new check when the rules change. `None` without users.
+    pub(crate) called: Option<&'r CalledQueue>,
     pub(crate) holder: &'r KeptHolder,
 }
 

@@ -20,7 +20,7 @@ use crate::{
     },
     shard::{
         claim::DeliveryClaim,
-        error::ApiError,
+        error::{ApiError, Code},
         pending::{Operation, Outcome},
         reply::Messages,
     },
@@ -230,7 +230,9 @@ impl Completion {
         match self {
             Self::Stored(answered) if answered.has_popped_messages() => {}
             Self::Exchange(result) => result.pop = result.pop.take().map(|_| Outcome::Refused(refusal)),
-            Self::Outcome(reply @ Outcome::Replied(_)) => *reply = Outcome::Refused(refusal),
+            Self::Outcome(Outcome::Replied(_) | Outcome::Refused(ApiError { code: Code::NoReply, .. })) => {
+                *self = Self::Outcome(Outcome::Refused(refusal.for_queued_call()));
+            }
             _ if route.allows_late_error() => *self = Self::Outcome(Outcome::Refused(refusal)),
             _ => {}
         }

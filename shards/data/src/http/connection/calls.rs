@@ -15,13 +15,13 @@ use queen_runtime as rt;
 use super::{Abort, Connection, timeout::Activity};
 use crate::{
     http::call::{PendingResponse, ReplyLines, ResponseBuffer},
-    shard::calls::OpenCalls,
+    shard::{calls::OpenCalls, error::Code},
 };
 
 /// Why a wait for results has ended.
 #[derive(PartialEq, Eq)]
 enum Woken {
-    /// There is something to write.
+    /// There is something to write, or there may be because the rules have changed.
     ToWrite,
     /// The client has sent its last byte or lost its credential, or the node stops.
     ToCancel,
@@ -62,9 +62,18 @@ impl Connection {
                 is_cancelled = true;
                 calls.cancel_all().await;
             }
+            if calls.needs_check(&self.edge) {
+                calls.check_again(&self.edge, |queue| self.client.check_call(queue)).await;
+                if !calls.has_results() {
+                    continue;
+                }
+            }
             let mut results = calls.take_results();
             if let Some(refusal) = self.client.refusal(&self.edge) {
-                results.iter_mut().filter(|it| it.reply.is_ok()).for_each(|it| it.reply = Err(refusal.clone()));
+                results
+                    .iter_mut()
+                    .filter(|it| it.reply.as_ref().err().is_none_or(|error| error.code == Code::NoReply))
+                    .for_each(|it| it.reply = Err(refusal.clone().for_queued_call()));
             }
             let passes_on = may_pass_on && !self.input.bytes.is_empty() && !calls.has_results();
             let (open, is_last) = (passes_on.then(|| calls.len()), passes_on || calls.is_empty());
@@ -92,7 +101,7 @@ impl Connection {
         let Some(due_ms) = self.client.may_wait_until(&self.edge).filter(|_| !self.edge.node.refuses_clients()) else {
             return Poll::Ready(Ok(Woken::ToCancel));
         };
-        if calls.has_results() || calls.is_empty() {
+        if calls.has_results() || calls.is_empty() || calls.needs_check(&self.edge) {
             return Poll::Ready(Ok(Woken::ToWrite));
         }
         let ended = self.poll_ahead(cx)?;

@@ -29,6 +29,9 @@ impl Edge {
     pub(crate) fn request(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let body = parse_request(call.request.body, call)?;
         let operation = self.start_request(call, &body, &|| self.outlet.waiters().borrow_mut().add_for_connection())?;
+        if let Some(called) = call.called {
+            called.set(&body.queue);
+        }
         Ok(call.pending_as(call.frame.route, operation, WaitKind::ForReply, ""))
     }
 

@@ -40,7 +40,8 @@ impl Edge {
         for (id, request) in &body.requests {
             coop::pausable(|| coop::spend(1));
             call.guard.checklist.restart(Route::Request.row().rights);
-            calls.start(*id, self, |add_waiter| self.start_request(call, request, add_waiter));
+            let queue = call.called.map(|called| called.set(&request.queue));
+            calls.start(*id, queue, self, |add_waiter| self.start_request(call, request, add_waiter));
         }
         Ok(())
     }
