@@ -74,7 +74,7 @@ pub(crate) enum Command {
         #[arg(long, conflicts_with_all = ["new_password", "password_file"])]
         no_password: bool,
     },
-    /// Remove a user, and close its connections. Its rules stay
+    /// Remove a user, and cut off its clients. Its rules stay
     #[command(aliases = ["remove", "delete"])]
     Rm {
         /// The user
@@ -93,7 +93,7 @@ pub(crate) enum Command {
         #[arg(long, value_name = "TIME", value_parser = ttl)]
         ttl: Option<u64>,
     },
-    /// Remove an API key, and close its connections
+    /// Remove an API key, and cut off its clients
     RmKey {
         /// The user
         #[arg(value_parser = user_name)]
@@ -245,7 +245,7 @@ impl Command {
             }
             Self::Rm { name, yes } => {
                 client.get::<Value>(&path(&name))?;
-                confirm(&format!("remove the user {name:?} and close its connections"), yes)?;
+                confirm(&format!("remove the user {name:?} and cut off its clients"), yes)?;
                 let removed: Value = client.call(&Request::delete(&path(&name)))?;
                 let left = match removed["rules"].as_u64().unwrap_or(0) {
                     0 => String::new(),
@@ -261,7 +261,7 @@ impl Command {
             Self::RmKey { name, id, yes } => {
                 // Somebody may paste the whole key, which must not get into a URL.
                 let id = id.strip_prefix("queen_").and_then(|rest| rest.split('_').next()).unwrap_or(&id);
-                confirm(&format!("remove the API key {id} of {name:?} and close its connections"), yes)?;
+                confirm(&format!("remove the API key {id} of {name:?} and cut off its clients"), yes)?;
                 let removed = client.call(&Request::delete(&format!("{}/keys/{}", path(&name), escaped(id))))?;
                 context.say(&removed, &format!("Removed the API key {id}"))
             }
