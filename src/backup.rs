@@ -83,7 +83,7 @@ fn copy(settings: &Settings, Args { to, output }: &Args) -> Result<(), Failure> 
         damaged_bodies,
         is_open_to_others,
         objects,
-    } = back_up(&data_dir, to, &mut progress("copying files"))?;
+    } = back_up(&data_dir, to, &settings.encryption.key_ring(), &mut progress("copying files"))?;
     match &spooled {
         Ok(0) => {}
         Ok(bytes) => output::note(&format!(

@@ -55,7 +55,7 @@ pub fn run(settings: &Settings, args: &Args) -> ExitCode {
 }
 
 fn check(settings: &Settings, args: &Args) -> Result<(), Failure> {
-    let backup = open(&args.from)?;
+    let backup = open(&args.from, settings)?;
     let contents = backup.check(&mut backup::progress("checking files"))?;
     let needs = needs(&backup, settings)?;
     let (rows, json) = describe(&backup, &contents, needs.as_ref());
@@ -68,7 +68,7 @@ fn replace(settings: &Settings, args: &Args) -> Result<(), Failure> {
     let data_dir = backup::data_dir(settings, "restore them with its own tools, such as pg_restore or a base backup")?;
     // This needs no backup, so it comes first: the one of the interrupted restore may be gone.
     let finished = restore::is_unfinished(&data_dir).then(|| finish(&data_dir)).transpose()?;
-    let backup = open(&args.from)?;
+    let backup = open(&args.from, settings)?;
     backup.check_apart_from(&data_dir)?;
     let (_lock, restore) = lock(&data_dir)?;
     let needs = needs(&backup, settings)?;
@@ -102,8 +102,8 @@ fn damage(contents: &Contents, needs: Option<&Needs>) -> Option<String> {
     [contents.damage(), needs.and_then(Needs::damage)].into_iter().flatten().reduce(|one, next| one + ", and " + &next)
 }
 
-fn open(path: &Path) -> Result<Backup, Failure> {
-    let backup = Backup::open(path)?;
+fn open(path: &Path, settings: &Settings) -> Result<Backup, Failure> {
+    let backup = Backup::open(path, settings.encryption.key_ring())?;
     if let Some(warning) = backup.warning() {
         output::note(&format!("warning: {warning}"));
     }

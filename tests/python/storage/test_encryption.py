@@ -350,6 +350,28 @@ def test_bodies_that_are_swapped_between_rows_are_damaged(start_node):
     eventually("a report", lambda: "belongs to another row" in "".join(node.log))
 
 
+def test_with_the_key_a_damaged_row_is_reported_and_never_replaces_a_sound_backup(start_node, tmp_path):
+    node = start_node(**{KEY: OLD_KEY})
+    configure(node)
+    node.push("small")
+    assert node.stop() == 0
+
+    def damage(*arguments):
+        environment = {"QUEEN_DATA_DIR": str(node._data_dir), KEY: NEW_KEY, PREVIOUS: OLD_KEY}
+        done = subprocess.run([os.environ["QUEEN_BIN"], *arguments], env=environment, capture_output=True, timeout=TIMEOUT_S, check=False)
+        return done.returncode, json.loads(done.stdout)["damagedSegments"]
+
+    earlier, fresh = tmp_path / "earlier", tmp_path / "fresh"
+    assert damage("backup", earlier) == (0, 0)
+    with contextlib.closing(sqlite3.connect(node._data_dir / "queen.db")) as file, file:
+        [(body,)] = file.execute("SELECT data FROM segment")
+        file.execute("UPDATE segment SET data = ?", [body[:10] + bytes([body[10] ^ 1]) + body[11:]])
+    assert damage("backup", fresh) == damage("restore", fresh, "--check") == (1, 1)
+    assert damage("backup", earlier) == damage("restore", earlier, "--yes") == (0, 0)
+    node.restart()
+    assert node.pop_data(1) == ["small"]
+
+
 def test_a_backup_is_checked_and_restored_without_the_key(start_node, tmp_path):
     node = start_node(**{KEY: OLD_KEY})
     configure(node)

@@ -30,6 +30,7 @@ use std::{
 };
 
 use queen_coop as coop;
+use queen_model::encryption::KeyRing;
 use rusqlite::{Connection, OpenFlags};
 
 use self::{destination::Destination, error::cannot, files::Bodies};
@@ -89,10 +90,11 @@ pub enum Step {
 }
 
 /// Copies the store in `data_dir` to the directory `to`, where it replaces an earlier backup. This blocks.
+/// The `keys` are only used to check encrypted bodies.
 ///
 /// # Errors
 /// See [`BackupError`].
-pub fn back_up(data_dir: &Path, to: &Path, on_step: &mut dyn FnMut(Step)) -> Result<BackupReport, BackupError> {
+pub fn back_up(data_dir: &Path, to: &Path, keys: &KeyRing, on_step: &mut dyn FnMut(Step)) -> Result<BackupReport, BackupError> {
     check_store_exists(data_dir)?;
     // This also waits for a restore.
     let _keeps_files = keep_files(data_dir)?;
@@ -133,7 +135,7 @@ pub fn back_up(data_dir: &Path, to: &Path, on_step: &mut dyn FnMut(Step)) -> Res
             needed.insert(holder.number);
         }
     }
-    report.damaged_bodies += rows::mend(&rows, destination.open_database().as_ref()).map_err(failed)?;
+    report.damaged_bodies += rows::mend(&rows, destination.open_database().as_ref(), keys).map_err(failed)?;
     report.objects = NeededObjects::of(&rows).map_err(failed)?;
     rows.commit().map_err(failed)?;
     drop(copy);

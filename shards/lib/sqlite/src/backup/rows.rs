@@ -1,6 +1,6 @@
 //! Checks the bodies that lie in the database's rows, so that a damaged store does not replace a sound backup unnoticed.
 
-use queen_model::{encryption::key_of_body, stored::Packer};
+use queen_model::{encryption::KeyRing, stored::Packer};
 use queen_storage::bodies::Reference;
 use rusqlite::{Connection, OptionalExtension as _, Result, Row, params};
 
@@ -11,20 +11,20 @@ pub(super) const LIVE_SEGMENTS: &str =
     "SELECT s.partition_id, s.base, s.next, s.stamp_us, s.hashes, s.data, p.log_start
     FROM segment s CROSS JOIN partition p ON p.id = s.partition_id WHERE s.next > p.log_start";
 
-/// Such a body has no checksum of its own, so it is decoded, unless that would take a key.
-pub(super) fn is_damaged(row: &Row<'_>, packer: &mut Packer) -> Result<bool> {
-    let segment = columns::segment(row)?;
-    let is_readable = Reference::decode(&segment.data).is_none() && key_of_body(&segment.data).is_none();
+/// Such a body has no checksum of its own, so it is decrypted and decoded, unless its key is missing.
+pub(super) fn is_damaged(row: &Row<'_>, keys: &KeyRing, packer: &mut Packer) -> Result<bool> {
+    let mut segment = columns::segment(row)?;
+    let is_readable = Reference::decode(&segment.data).is_none() && keys.open_row(&mut segment).is_ok();
     Ok(is_readable && packer.unpack(segment).is_err())
 }
 
 /// Replaces each damaged body in `copy` by that of the `earlier` backup. Returns how many are sound in neither.
-pub(super) fn mend(copy: &Connection, earlier: Option<&Connection>) -> Result<u64> {
+pub(super) fn mend(copy: &Connection, earlier: Option<&Connection>, keys: &KeyRing) -> Result<u64> {
     let (mut packer, mut damaged) = (Packer::default(), Vec::new());
     let mut segments = copy.prepare(LIVE_SEGMENTS)?;
     let mut rows = segments.query([])?;
     while let Some(row) = rows.next()? {
-        if is_damaged(row, &mut packer)? {
+        if is_damaged(row, keys, &mut packer)? {
             damaged.push((row.get::<_, Vec<u8>>(0)?, [row.get::<_, i64>(1)?, row.get(2)?, row.get(3)?]));
         }
     }
@@ -33,7 +33,7 @@ pub(super) fn mend(copy: &Connection, earlier: Option<&Connection>) -> Result<u6
     for (partition, [base, next, stamp_us]) in damaged {
         let read = |row: &Row<'_>| {
             let (hashes, data): (Vec<u8>, Vec<u8>) = (row.get(4)?, row.get(5)?);
-            let is_sound = Reference::decode(&data).is_none() && !is_damaged(row, &mut packer)?;
+            let is_sound = Reference::decode(&data).is_none() && !is_damaged(row, keys, &mut packer)?;
             Ok(is_sound.then_some((hashes, data)))
         };
         // An earlier backup that cannot be read is of no help.

@@ -4,7 +4,7 @@
 
 use std::{fs::File, io, path::Path};
 
-use queen_model::stored::Packer;
+use queen_model::{encryption::KeyRing, stored::Packer};
 use queen_storage::migration::SchemaVersion;
 use rusqlite::Connection;
 
@@ -93,7 +93,7 @@ pub(super) fn contents(
             reason: verdict.replace('\n', " "),
         });
     }
-    let mut contents = of_database(connection).map_err(failed)?;
+    let mut contents = of_database(connection, &backup.keys).map_err(failed)?;
     let compare = || checksum::expected(backup.path())?.map(|expected| Ok(expected == sum()?.as_bytes())).transpose();
     contents.checksum_matches = compare().map_err(cannot("read", backup.path()))?;
     contents.bytes = super::source::size_of_store(backup.path());
@@ -128,7 +128,7 @@ pub(super) fn contents(
 }
 
 /// Counts what the database has.
-fn of_database(connection: &Connection) -> rusqlite::Result<Contents> {
+fn of_database(connection: &Connection, keys: &KeyRing) -> rusqlite::Result<Contents> {
     let mut contents = Contents { schema: identity(connection)?.1, ..Contents::default() };
     contents.queues = connection.query_row("SELECT count(*) FROM queue", [], |row| columns::count(row, 0))?;
     let mut segments = connection.prepare(LIVE_SEGMENTS)?;
@@ -137,7 +137,7 @@ fn of_database(connection: &Connection) -> rusqlite::Result<Contents> {
         let start = columns::count(row, 1)?.max(columns::count(row, 6)?);
         contents.messages += columns::count(row, 2)?.saturating_sub(start);
         contents.newest_us = contents.newest_us.max(Some(row.get(3)?));
-        contents.damaged_segments += u64::from(is_damaged(row, &mut packer)?);
+        contents.damaged_segments += u64::from(is_damaged(row, keys, &mut packer)?);
     }
     Ok(contents)
 }

@@ -8,6 +8,7 @@ use std::{
 };
 
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+use queen_model::encryption::KeyRing;
 use rusqlite::{Connection, OpenFlags, config::DbConfig};
 
 use super::{
@@ -32,17 +33,18 @@ use crate::{
 pub struct Backup {
     path: PathBuf,
     connection: Connection,
+    pub(super) keys: KeyRing,
     /// Whether `queen backup` has made it.
     is_marked: bool,
     _locks: [Option<File>; 2],
 }
 
 impl Backup {
-    /// Opens the backup in a directory, which may be read-only.
+    /// Opens the backup in a directory, which may be read-only. The `keys` are only used to check encrypted bodies.
     ///
     /// # Errors
     /// See [`BackupError`].
-    pub fn open(path: &Path) -> Result<Self, BackupError> {
+    pub fn open(path: &Path, keys: KeyRing) -> Result<Self, BackupError> {
         let unsuitable = |reason| BackupError::Unsuitable { path: path.to_owned(), reason };
         let path = &path.canonicalize().map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => unsuitable("does not exist"),
@@ -70,7 +72,7 @@ impl Backup {
         let opened = open_untouched(&database).map_err(|source| SqliteError::of(&database, source));
         match opened.and_then(|connection| check_schema(&connection, &database).map(|()| connection)) {
             Ok(connection) => {
-                Ok(Self { path: path.clone(), connection, is_marked: mark.is_some(), _locks: [mark, broker] })
+                Ok(Self { path: path.clone(), connection, keys, is_marked: mark.is_some(), _locks: [mark, broker] })
             }
             Err(SqliteError::Foreign { .. }) => Err(unsuitable("is no backup: its queen.db is not Queen's")),
             Err(SqliteError::Damaged { source, .. }) => Err(check::failed(path, source)),
