@@ -372,6 +372,9 @@ def test_a_group_shows_its_lag_and_can_be_moved(clis, queue, group):
     assert "there is no group" in a.error("group", "lag", "typo", "-q", queue)
     assert "--create" in a.error("group", "seek", "new", queue, "--to", "start", "--yes")
     assert a.json("group", "seek", "new", queue, "--to", "start", "--create", "--yes")["lag"] == 5
+    assert a.json("group", "rm", "__QUEUE_MODE__", "-q", queue, "--yes")["queues"] == [queue]
+    assert "skips any earlier messages" in a.error("group", "seek", "__QUEUE_MODE__", queue, "--to", "end")
+    assert a.json("group", "seek", "__QUEUE_MODE__", queue, "--offset", 3, "-p", "eu", "--yes")["lag"] == 2
 
 
 @covers("group release")

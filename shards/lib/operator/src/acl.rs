@@ -9,6 +9,7 @@ use crate::{
     client::Request,
     error::{Error, Result, suggestion},
     not_empty,
+    group::QUEUE_MODE,
     output::{
         Listing,
         cells::{self, plain},
@@ -32,9 +33,6 @@ const OPERATIONS: [&str; 11] = [
     "clusterAction",
     "all",
 ];
-
-/// The group of consumers that name none.
-const QUEUE_MODE: &str = "__QUEUE_MODE__";
 
 const COLUMNS: [(&str, &str, cells::Cell); 7] = [
     ("PRINCIPAL", "/principal", plain),

@@ -28,6 +28,9 @@ use crate::{
 
 const GROUPS: &str = "/api/v1/consumer-groups";
 
+/// The group of consumers that name none. Every queue has it, but it is listed only once it has a cursor.
+pub(crate) const QUEUE_MODE: &str = "__QUEUE_MODE__";
+
 /// List, show, move and delete consumer groups, and release their leases
 ///
 /// These are the groups of durable queues, Kafka's too. Consumers without a group are the group __QUEUE_MODE__.
@@ -311,7 +314,8 @@ impl Seek {
             offsets::current(client, queue, self.partition.as_deref(), Retry::Never)?;
         }
         let before = self.lag(client)?;
-        if before.is_none() && !self.create && list(client, Some(group), Some(queue))?.is_empty() {
+        let is_unread = before.is_none() && group == QUEUE_MODE;
+        if before.is_none() && !is_unread && !self.create && list(client, Some(group), Some(queue))?.is_empty() {
             return Err(missing(group, Some(queue)).and("--create makes it"));
         }
         let before = before.unwrap_or(0);
@@ -328,6 +332,7 @@ impl Seek {
             scope = format!("partition {partition:?} of {scope}");
         }
         let effect = match self.to {
+            _ if is_unread => "It has consumed nothing yet, and skips any earlier messages".to_owned(),
             Some(SeekTarget::End) => format!("It skips {}", counted(before, "message")),
             _ => format!("It has {} to consume now, and may skip or repeat messages", counted(before, "message")),
         };

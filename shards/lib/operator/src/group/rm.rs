@@ -2,13 +2,13 @@
 
 use serde_json::{Value, json};
 
-use super::{Group, list, missing, path};
+use super::{Group, QUEUE_MODE, list, missing, path};
 use crate::{
     Context,
     client::{Client, Request, escaped},
     error::{Error, Result},
     output::{cells::elements, confirm, counted},
-    queue::Ephemeral,
+    queue::{Durable, Ephemeral},
 };
 
 /// Delete a group with its positions and leases
@@ -66,14 +66,20 @@ impl Rm {
     fn find_durable(&self, client: &Client) -> Result<Target> {
         let (group, queue) = (&self.group, self.queue.as_deref());
         let rows = list(client, Some(group), queue)?;
-        if rows.is_empty() && (queue.is_some() || !self.exists_on_any_queue(client)?) {
+        let mut queues: Vec<_> = rows.iter().map(|row| row.queue.clone()).collect();
+        if let Some(queue) = queue.filter(|_| rows.is_empty() && group == QUEUE_MODE) {
+            // An empty pop leaves no cursor, but makes retention wait.
+            Durable::require(client, queue)?;
+            queues.push(queue.to_owned());
+        }
+        if queues.is_empty() && (queue.is_some() || !self.exists_on_any_queue(client)?) {
             return Err(missing(group, queue).and("that of an ephemeral queue needs --queue and --ephemeral"));
         }
         Ok(Target {
             path: path(group) + &queue.map(|queue| format!("/queues/{}", escaped(queue))).unwrap_or_default(),
             lag: rows.iter().map(|row| row.lag).sum(),
             kafka_members: rows.iter().find_map(Group::kafka_members).unwrap_or(0),
-            queues: rows.into_iter().map(|row| row.queue).collect(),
+            queues,
         })
     }
 
