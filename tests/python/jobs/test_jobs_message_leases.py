@@ -218,6 +218,30 @@ def test_retention_of_completed_messages_stops_at_the_oldest_unfinished_one(para
     parallel.seconds_until_retry(b)
 
 
+@pytest.mark.parametrize("first", [[], ["first"]])
+def test_retention_of_completed_messages_waits_for_pops_without_a_group_in_a_new_partition(parallel, first):
+    jobs = parallel.of(f"{parallel.queue}-groupless")
+
+    def stored():
+        return jobs.ok("GET", f"resources/queues/{jobs.queue}")["totals"]["total"]
+
+    for name in first:
+        jobs.push(name)
+    assert names(jobs.pop(None, autoAck="true")) == first
+    jobs.push("unread", partition="new")
+    assert len(jobs.pop(autoAck="true", batch=9, partitions=9)) == len(first) + 1
+    jobs.configure(retentionEnabled=True, completedRetentionSeconds=1)
+    # These are newer, and go in two rounds, so retention has looked at "unread" by then.
+    parallel.configure(retentionEnabled=True, completedRetentionSeconds=1)
+    witnesses = [parallel.take(name)[0] for name in "ab"]
+    for witness, left in zip(witnesses, (1, 0), strict=True):
+        parallel.ack(witness)
+        eventually("retention", lambda left=left: parallel.ok("GET", f"resources/queues/{parallel.queue}")["totals"]["total"] == left)
+    eventually("only the unread message to stay", lambda: stored() == 1)
+    jobs.ok("DELETE", f"consumer-groups/__QUEUE_MODE__/queues/{jobs.queue}")
+    eventually("retention without that group", lambda: stored() == 0)
+
+
 def test_lag_max_size_and_lists_count_what_is_not_completed(parallel):
     parallel.configure(maxSize=4)
     _, b, c, d = parallel.take(*"abcd")

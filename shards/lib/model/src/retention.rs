@@ -32,6 +32,7 @@ pub struct Retain {
     pub age_us: Option<i64>,
     /// Removes segments of this age or older that every group has consumed. If there is no group, none are removed.
     /// A group that has read all messages has consumed the markers and aborted records behind them too.
+    /// Once a queue is popped without a group, queue mode counts as a group in all its partitions.
     pub consumed_age_us: Option<i64>,
     /// Maximum number of partitions, and of segments in each.
     pub limit: u32,

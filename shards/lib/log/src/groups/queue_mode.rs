@@ -1,4 +1,4 @@
-//! Tells the store which queues are popped without a group, because the metrics only show the backlog of queue mode there.
+//! Tells the store which queues are popped without a group, because metrics and retention only count queue mode there.
 //!
 //! A pop that gets messages leaves a cursor, which says enough. This is for consumers that have only seen an empty queue.
 //! No pop waits for it.

@@ -381,11 +381,13 @@ impl Run<ChangeCursors<'_>> for Session {
                 seek(self, *queue, (*tenant, group), partition.as_deref(), *to).await?
             }
             GroupAction::Delete { registration } => {
+                let deletion: [&(dyn ToSql + Sync); 3] = [&queues, &&**group, registration];
+                let rows = staged_offsets::forget_group_with(self, (*tenant, group), (&queues, None), (&DELETE, &deletion)).await?;
+                // After the cursors are gone, or retention could note the queue again.
                 if &**group == QUEUE_MODE {
                     super::queue_mode::set(self, &queues, false).await?;
                 }
-                let deletion: [&(dyn ToSql + Sync); 3] = [&queues, &&**group, registration];
-                staged_offsets::forget_group_with(self, (*tenant, group), (&queues, None), (&DELETE, &deletion)).await?
+                rows
             }
             GroupAction::StartFrom(from_us, _) => self.query(&START_FROM, &[&queues, &&**group, from_us]).await?,
         };

@@ -5,13 +5,15 @@
 use queen_model::{
     id::PartitionId,
     retention::{Retain, StartChange, Trim, Trimmed},
+    row::QUEUE_MODE,
     store::AdminOutcome,
 };
 use queen_storage::{facade::positions, jumps, options_text, retention::SUBTRACTED_SEGMENTS_MAX};
 use tokio_postgres::{Row, types::Type};
 
 use super::{
-    lookup::{offset_at_time, queue_by_id, segments_from},
+    lookup::{has_no_cursor, offset_at_time, queue_by_id, segments_from},
+    queue_mode,
     values::{Id, count, get, id, partition_from},
 };
 use crate::connection::session::{QueryError, Session, Sql};
@@ -33,7 +35,7 @@ macro_rules! stable {
 /// Finds the new starts of the first `$3` partitions behind the number `$2`: the first segment that is neither `$4` old,
 /// nor `$5` old and consumed by every group. A group without a cursor has consumed all messages older than its start, and
 /// one that has consumed all messages has consumed the markers and aborted records behind them. It passes at most `$3`
-/// segments of each, and tells if it has stopped there.
+/// segments of each, and tells if it has stopped there. `$8` is the name of queue mode if the queue is popped that way.
 ///
 /// If groups have keys in the queue, `$6` has the lowest offset of those or null for each partition, as JSON, and `$7` the
 /// partitions with the groups whose rows do not count. A partition that is newer than these keeps everything.
@@ -59,7 +61,10 @@ const EXPIRED: Sql = Sql {
                 FROM queen.queue_group g WHERE $5 IS NOT NULL AND g.queue_id = p.queue_id AND NOT EXISTS (
                     SELECT FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name = g.group_name OFFSET 0)
                     AND p.id::text || g.group_name NOT IN (SELECT unnest($7))
-            ) d) consumed
+                UNION ALL
+                SELECT 0 WHERE $8 IS NOT NULL AND ",
+        has_no_cursor!("p.id", "$8"),
+        ") d) consumed
         LEFT JOIN LATERAL (
             SELECT s.base, s.place FROM (SELECT s.*, row_number() OVER (ROWS UNBOUNDED PRECEDING) AS place FROM ",
         segments_from!("p.id", "p.log_start", "$3 + 1"),
@@ -68,7 +73,7 @@ const EXPIRED: Sql = Sql {
                 OR s.stamp_us <= (SELECT us FROM now) - $5 AND s.next <= consumed.next) IS NOT TRUE
             LIMIT 1) kept ON true"
     ),
-    types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8, Type::INT8, Type::TEXT, Type::TEXT_ARRAY],
+    types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8, Type::INT8, Type::TEXT, Type::TEXT_ARRAY, Type::TEXT],
 };
 
 const OPTIONS: Sql = Sql { text: concat!("SELECT options FROM ", queue_by_id!("$1"), " q"), types: &[Type::UUID] };
@@ -138,8 +143,9 @@ pub(crate) async fn retain(session: &Session, step: &Retain) -> Result<AdminOutc
     let replaced: Vec<_> =
         holds.iter().flat_map(|(id, hold)| hold.instead_of.iter().map(move |group| format!("{id}{group}"))).collect();
     let Retain { queue, age_us, consumed_age_us, .. } = step;
+    let groupless = (consumed_age_us.is_some() && queue_mode::detect(session, step).await?).then_some(QUEUE_MODE);
     let rows =
-        session.query(&EXPIRED, &[&Id(*queue), &after, &limit, age_us, consumed_age_us, &offsets, &replaced]).await?;
+        session.query(&EXPIRED, &[&Id(*queue), &after, &limit, age_us, consumed_age_us, &offsets, &replaced, &groupless]).await?;
     let mut resume_after = rows.get(step.limit as usize - 1).map(|last| count(last, 3)).transpose()?;
     for row in rows.iter().rev() {
         if get(row, 4)? {

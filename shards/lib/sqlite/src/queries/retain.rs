@@ -7,6 +7,7 @@ use queen_model::{
     jumps::Jumps,
     kafka::transactions::Visibility,
     retention::{Retain, StartChange, Trim, Trimmed},
+    row::QUEUE_MODE,
 };
 use queen_storage::{
     facade::{positions, positions::Hold},
@@ -15,7 +16,7 @@ use queen_storage::{
 };
 use rusqlite::{Connection, Result, Row, params};
 
-use super::{File, at_once, columns, columns::PARTITION_FROM};
+use super::{File, at_once, columns, columns::PARTITION_FROM, queue_mode};
 use crate::sql::Sql;
 
 /// The columns of [`Partition`], to be followed by [`PARTITION_FROM`].
@@ -24,14 +25,16 @@ const PARTITION: &str = "p.id, p.number, p.log_start, p.measured_next,
     v.aborted_end";
 
 /// The offset up to which each group of the queue `?2` has consumed the partition `?1`. A group without a cursor has
-/// consumed all messages older than its start.
+/// consumed all messages older than its start. `?3` is the name of queue mode if the queue is popped that way.
 const CONSUMED: &str = "
     SELECT group_name, next FROM cursor WHERE partition_id = ?1
     UNION ALL
     SELECT g.group_name, coalesce((
         SELECT stable FROM segment_end WHERE partition_id = ?1 AND stamp_us < g.from_us ORDER BY base DESC LIMIT 1), 0)
     FROM queue_group g WHERE g.queue_id = ?2 AND NOT EXISTS (
-        SELECT 1 FROM cursor c WHERE c.partition_id = ?1 AND c.group_name = g.group_name)";
+        SELECT 1 FROM cursor c WHERE c.partition_id = ?1 AND c.group_name = g.group_name)
+    UNION ALL
+    SELECT ?3, 0 WHERE ?3 IS NOT NULL AND NOT EXISTS (SELECT 1 FROM cursor WHERE partition_id = ?1 AND group_name = ?3)";
 
 /// The segments of the partition `?1`, from the one that holds the offset `?2` on.
 const SEGMENTS: &str = "SELECT next, stamp_us, coalesce(bytes, length(data)) FROM segment
@@ -83,12 +86,13 @@ pub(crate) fn retain(
         age_us.is_some_and(|age_us| segment.stamp_us <= now_us.saturating_sub(age_us))
     };
     let mut holds = at_once(positions::holds(&File { connection, now_us }, step))?;
+    let has_queue_mode = step.consumed_age_us.is_some() && queue_mode::detect(connection, step)?;
     // All writes wait for the step, so its partitions share the limit.
     let mut segments_left = step.limit;
     for partition in &page {
         let hold = holds.remove(&partition.id).unwrap_or_default();
         let consumed =
-            if step.consumed_age_us.is_some() { partition.consumed(connection, step.queue, &hold)? } else { 0 };
+            if step.consumed_age_us.is_some() { partition.consumed(connection, step.queue, has_queue_mode, &hold)? } else { 0 };
         let expired = partition.walk(connection, partition.log_start, segments_left, |segment, _| {
             let is_consumed = is_old(segment, step.consumed_age_us) && segment.next <= consumed;
             partition.is_stable(segment) && (is_old(segment, step.age_us) || is_consumed)
@@ -182,9 +186,9 @@ impl Partition {
     }
 
     /// Groups that have consumed all messages have consumed the markers and aborted records behind them.
-    fn consumed(&self, connection: &Connection, queue: QueueId, hold: &Hold) -> Result<u64> {
+    fn consumed(&self, connection: &Connection, queue: QueueId, has_queue_mode: bool, hold: &Hold) -> Result<u64> {
         let (mut statement, mut done) = (connection.prepare_cached(CONSUMED)?, hold.offset);
-        let mut groups = statement.query([self.id.0, queue.0])?;
+        let mut groups = statement.query(params![self.id.0, queue.0, has_queue_mode.then_some(QUEUE_MODE)])?;
         while let Some(row) = groups.next()? {
             let (group, next) = (row.get_ref(0)?.as_str()?, columns::count(row, 1)?);
             if !hold.instead_of.iter().any(|keyed| &**keyed == group) {
