@@ -6,7 +6,7 @@ use super::{Program, Settings, facade::SHUTDOWN_GRACE_MIN_MS, kafka::CLUSTER_TIM
 
 /// A warning for each. `lookup` reads the environment.
 pub fn ineffective_settings(settings: &Settings, lookup: impl Fn(&str) -> Option<String>) -> Vec<String> {
-    let Settings { http, kafka, facade, program, .. } = settings;
+    let Settings { http, kafka, facade, program, storage, .. } = settings;
     let given = |name: &str| lookup(name).filter(|value| !value.trim().is_empty());
     let mut warnings = Vec::new();
     let mut warn = |name: &str, is_ineffective: bool, effect: &str| {
@@ -45,6 +45,12 @@ pub fn ineffective_settings(settings: &Settings, lookup: impl Fn(&str) -> Option
     for name in CLUSTER_TIMING {
         let is_alone = (kafka.enabled || kafka.embedded) && kafka.node_id.is_none();
         warn(name, is_alone, "has no effect without QUEEN_KAFKA_NODE_ID");
+    }
+    if *program == Program::Broker && storage.url.is_some() {
+        // Their values are not shown, because any of them may hold a password.
+        let parts = ["PG_PORT", "PG_USER", "PG_PASSWORD", "PG_PASSWORD_FILE", "PG_DATABASE"];
+        let ignored = parts.into_iter().filter(|name| given(name).is_some());
+        warnings.extend(ignored.map(|name| format!("{name} has no effect with DATABASE_URL: put it into the URL")));
     }
     warnings
 }

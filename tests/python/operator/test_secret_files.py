@@ -58,6 +58,15 @@ def test_a_file_without_a_secret_ends_the_start_with_the_cause(tmp_path, content
     assert ended.returncode == 2 and "JWT_SECRET_FILE" in line and fault in line and path.name not in line
 
 
+def test_settings_that_a_database_url_overrides_are_named_without_their_values(tmp_path):
+    password = {"PG_PASSWORD": "hidden"}
+    for parts in {"PG_PORT": "6000", "PG_USER": "hidden", **password, "PG_DATABASE": "hidden"}, in_files(tmp_path, password):
+        checked = check(DATABASE_URL="postgres://ann@db.example/queen", **parts)
+        assert re.findall(r"(\w+) has no effect with DATABASE_URL", checked.stderr) == list(parts)
+        assert checked.returncode == 0 and "hidden" not in checked.stderr
+        assert "no effect" not in check(PG_HOST="db.example", **parts).stderr
+
+
 def test_a_secret_in_both_forms_is_refused(tmp_path):
     ended = check(JWT_SECRET=SECRET, **in_files(tmp_path, {"JWT_SECRET": SECRET}))
     assert ended.returncode == 2 and "unset where JWT_SECRET is set" in ended.stderr and SECRET not in ended.stderr
