@@ -20,6 +20,8 @@ const RETRY_DELAY_SHOWN_MS: i64 = 1000;
 
 /// The topic config that says whether a topic's records may be removed.
 pub const CLEANUP_POLICY: &str = "cleanup.policy";
+/// The topic config for [`QueueOptions::retention_s`].
+pub const RETENTION_MS: &str = "retention.ms";
 /// The topic config for [`QueueOptions::retention_bytes`].
 pub const RETENTION_BYTES: &str = "retention.bytes";
 /// The topic config for [`QueueOptions::write_caching`]. It is the only place of that option, and older brokers keep it.
@@ -247,6 +249,18 @@ impl QueueOptions {
         (self.retention_bytes > 0 && self.topic.allows_deletion()).then(|| self.retention_bytes.cast_unsigned())
     }
 
+    /// `retentionSeconds`, or 0 while retention is off.
+    #[must_use]
+    pub fn enabled_retention_s(&self) -> i64 {
+        if self.retention_enabled { self.retention_s } else { 0 }
+    }
+
+    /// Whether `retention.ms` contradicts the retention in force. In a topic that is only compacted it just waits.
+    fn has_stale_retention_ms(&self) -> bool {
+        let stored_ms = self.topic.configs.get(RETENTION_MS).and_then(|value| value.parse().ok());
+        self.topic.allows_deletion() && stored_ms.is_some_and(|ms| retention_s_of(ms) != self.enabled_retention_s())
+    }
+
     /// The value of `retention.bytes`, if an older broker has stored it and nobody has set it since.
     ///
     /// Older brokers keep that config without effect, and drop [`retention_bytes`](Self::retention_bytes) whenever they
@@ -418,6 +432,7 @@ impl OptionsPatch {
     pub fn apply(self, options: &QueueOptions, namespace: &str, task: &str) -> (QueueOptions, String, String) {
         let (default, had_size_limit) = (QueueOptions::default(), options.retention_bytes > 0);
         let may_have_cached_writes = options.may_have_cached_writes();
+        let retention_before_s = options.enabled_retention_s();
         let (mut options, mut namespace, mut task) = if self.replace {
             // Kafka's clients rely on the other options of a topic, which older clients of HTTP do not know.
             let mut topic = TopicOptions { plain_payloads: false, ..(*options.topic).clone() };
@@ -460,10 +475,22 @@ impl OptionsPatch {
         self.retry_delay_ms.apply(&mut options.retry_delay_ms, default.retry_delay_ms);
         self.retention_sink_hold.apply(&mut options.retention_sink_hold, default.retention_sink_hold);
         self.retention_sink_hold_max_s.apply(&mut options.retention_sink_hold_max_s, default.retention_sink_hold_max_s);
+        let sets_retention = options.enabled_retention_s() != retention_before_s
+            || self.topic.configs.iter().any(|(name, _)| name == RETENTION_MS);
         self.topic.apply(Arc::make_mut(&mut options.topic));
+        if sets_retention && options.has_stale_retention_ms() {
+            // It would be shown, and later changes of `cleanup.policy` could bring it back into force.
+            Arc::make_mut(&mut options.topic).configs.remove(RETENTION_MS);
+        }
         Arc::make_mut(&mut options.topic).had_write_caching = may_have_cached_writes && !options.write_caching();
         (options, namespace, task)
     }
+}
+
+/// The `retentionSeconds` for a `retention.ms`, rounded up. Kafka's -1, which keeps records for ever, becomes 0.
+#[must_use]
+pub fn retention_s_of(retention_ms: i64) -> i64 {
+    u64::try_from(retention_ms).map_or(0, |ms| ms.div_ceil(1000).clamp(1, i32::MAX as u64).cast_signed())
 }
 
 /// The namespace and task of a queue that a push or a pop creates: the first two parts of its dotted name.

@@ -210,7 +210,7 @@ const DORMANT_RETENTION_BYTES: Definition = Definition {
     ..RETENTION_BYTES
 };
 const RETENTION_MS: Definition = Definition::enforced(
-    "retention.ms",
+    options::RETENTION_MS,
     Kind::Long(-1),
     "-1",
     "How long records are kept after they were stored, rounded up to seconds. -1 keeps them for ever.",
@@ -367,12 +367,7 @@ pub fn check_lags(
 
 /// The age in seconds at which these configs remove records, or 0 if they keep them.
 fn retention_s(configs: &Configs) -> i64 {
-    match u64::try_from(RETENTION_MS.number(configs)) {
-        Ok(retention_ms) if CLEANUP_POLICY.lists("delete", configs) => {
-            retention_ms.div_ceil(1000).clamp(1, i32::MAX as u64).cast_signed()
-        }
-        _ => 0,
-    }
+    if CLEANUP_POLICY.lists("delete", configs) { options::retention_s_of(RETENTION_MS.number(configs)) } else { 0 }
 }
 
 /// The size limit that these configs ask for, as the queue's option has it: 0 is none. So Kafka's 0 counts as 1.
@@ -448,7 +443,7 @@ pub fn patch<E>(options: &QueueOptions, change: impl FnOnce(&mut Configs) -> Res
 /// The configs that are set on a queue. Its retention counts too if it was set over HTTP, and only as far as it is in force.
 fn configs_of(options: &QueueOptions) -> Configs {
     let mut configs = options.topic.configs.clone();
-    match if options.retention_enabled { options.retention_s } else { 0 } {
+    match options.enabled_retention_s() {
         in_force_s if in_force_s == retention_s(&configs) => None,
         0 => configs.remove(RETENTION_MS.name),
         in_force_s => configs.insert(RETENTION_MS.name.to_owned(), in_force_s.saturating_mul(1000).to_string()),
