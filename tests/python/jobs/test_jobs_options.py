@@ -117,9 +117,49 @@ def test_options_without_effect_are_named_with_what_they_lack(start_node, settin
         ({"deadLetterQueue": False}, "dlqAfterMaxRetries"),
         ({"deadLetterQueue": False, "dlqAfterMaxRetries": False}, None),
         ({"encryptionEnabled": True}, "QUEEN_ENCRYPTION_KEY"),
+        ({"kafkaPartitioner": "hash", "kafkaPartitions": "ranked"}, "ranked"),
+        ({"kafkaPartitioner": "hash", "kafkaPartitions": "numbered"}, None),
     ]
     for number, (options, why) in enumerate(cases):
         ignored = jobs.of(f"q{number}").configure(**options).ignored
         assert (ignored.startswith(f"{next(iter(options))} (") and why in ignored) if why else ignored == "", (options, ignored)
     assert jobs.configure(kafkaWidth=4, kafkaConfigs={"flush.ms": "5", "segment.ms": "5"}).ignored == "flush.ms (it has no effect)"
     assert jobs.configure(kafkaWidth=3).ignored.startswith("kafkaWidth (")
+
+
+def test_ephemeral_options_that_are_capped_or_replaced_are_named(broker):
+    for options, expected in [
+        ({"maxLength": 50_000}, "maxLength=50000 (QUEEN_EPHEMERAL_QUEUE_MAX_LENGTH limits it to 10000)"),
+        ({"retryLimit": 0}, "retryLimit=0 (it means the default of 5)"),
+        ({"windowBuffer": {"ms": 5}}, "windowBuffer (it needs both ms and count)"),
+        ({"maxLength": 10_000, "retryLimit": 9, "ttlSeconds": 0, "windowBuffer": {"ms": 5, "count": 2}}, ""),
+    ]:
+        answer = Jobs(broker.url).send("POST", "ephemeral/configure", {"queue": "capped", "options": options})
+        assert (answer.status, answer.body["options"], answer.ignored) == (201, options, expected)
+
+
+def test_conflation_is_named_in_a_pop_that_cannot_set_it(broker):
+    jobs = Jobs(broker.url, "conflated")
+    jobs.push("a", "b")
+
+    def ignored(scope, conflation):
+        return jobs.send("GET", f"pop/queue/conflated{scope}?consumerGroup=g&conflation={conflation}").ignored
+
+    assert ignored("/partition/0", "true").startswith("conflation=true (")
+    assert ignored("", "true") == ignored("/partition/0", "true") == ""
+    assert ignored("", "false").startswith("conflation=false (")
+
+
+def test_retention_ms_is_removed_when_other_options_overrule_it(broker):
+    for number, (change, expected) in enumerate([
+        ({"mode": "replace"}, None),
+        ({"options": {"retentionSeconds": 9}}, None),
+        ({"options": {"retentionEnabled": False}}, None),
+        ({"mode": "replace", "options": {"kafkaConfigs": {"retention.ms": "1500"}}}, "1500"),
+        ({"options": {"kafkaConfigs": {"cleanup.policy": "compact"}}}, "1500"),
+        ({"options": {"kafkaConfigs": {"retention.ms": "-1"}}}, "-1"),
+    ]):
+        jobs = Jobs(broker.url, f"retained{number}")
+        jobs.configure(kafkaConfigs={"retention.ms": "1500", "segment.ms": "5"})
+        configs = jobs.ok("POST", "configure", {"queue": jobs.queue, **change})["options"]["kafkaConfigs"]
+        assert (configs.get("retention.ms"), configs["segment.ms"]) == (expected, "5"), change

@@ -1,7 +1,7 @@
 //! Finds the options of a call to `configure` that are accepted and have no effect, for `x-queen-ignored`.
 
 use queen_kafka::config;
-use queen_model::options::{CLEANUP_POLICY, Change, DIRECT_WRITES, OptionsPatch, QueueOptions};
+use queen_model::options::{CLEANUP_POLICY, Change, DIRECT_WRITES, Indexing, OptionsPatch, QueueOptions};
 
 /// What options depend on, beside each other.
 #[derive(Clone, Copy)]
@@ -26,6 +26,8 @@ pub(super) fn ineffective_options(asked: &OptionsPatch, now: &QueueOptions, brok
     let (lacks_switch, has_backoff, keeps_all) =
         (!broker.has_job_options, now.backoff.is_on(), !now.topic.allows_deletion());
     let (topic, keeps_letters) = (&asked.topic, now.keeps_dead_letters());
+    let names_routing = topic.hashes_names == Change::Set(true) || topic.indexing.is_some();
+    let is_ranked = now.topic.indexing == Some(Indexing::Ranked);
     // Of several reasons for one option, the first counts.
     let cases = [
         ("ttl", is_set(asked.ttl_s), "it has no effect; maxWaitTimeSeconds expires messages"),
@@ -71,6 +73,7 @@ pub(super) fn ineffective_options(asked: &OptionsPatch, now: &QueueOptions, brok
         ),
         ("kafkaWidth", topic.partitions.is_some() && topic.partitions != now.topic.partitions, "it is higher already"),
         ("kafkaPartitions", topic.indexing.is_some() && topic.indexing != now.topic.indexing, "it can be set once"),
+        ("kafkaPartitioner", names_routing && now.topic.hashes_names && is_ranked, "a ranked topic does not hash"),
     ];
     let mut found: Vec<_> =
         cases.into_iter().filter(|(_, applies, _)| *applies).map(|(name, _, why)| (name, why)).collect();

@@ -26,6 +26,7 @@ use crate::{
             ApiError, Call, Code, Edge, Frame, HandlerOutcome, HandlerResult, Reply, ResponseBuffer, Route, WaitKind,
             Work,
         },
+        ignored::ignored_value,
         reply::POP_HINT,
     },
     shard::store::LeasedMessages,
@@ -158,7 +159,7 @@ fn parse_pop(call: &Call<'_>, quota: Option<Quota>) -> Result<(PopRequest, PopPl
 
 /// The 400 of a pop, which has `success` and `messages` in addition to the usual members.
 fn bad_request(message: &str, hint: Option<&str>) -> Reply {
-    Reply::object(400, |body| {
+    Reply::with_code(Some(Code::BadRequest), |body| {
         member(body, "success").boolean(false);
         member(body, "error").text(message);
         member(body, "code").plain(Code::BadRequest.word());
@@ -176,6 +177,10 @@ impl PopPlan {
         let mut header_lines = skipped_header(popped.skipped);
         if let Some((partition, offset)) = popped.damage.as_deref().filter(|_| popped.runs.is_empty()) {
             header_lines += &format!("\r\nx-queen-damaged: partitionId={partition}; offset={offset}");
+        }
+        if popped.conflation == Conflation::Conflict {
+            let asked = if self.conflates { "true" } else { "false" };
+            header_lines += &ignored_value("conflation", asked, "only a group's first pop of the whole queue sets it");
         }
         let frame = &frame.with_header_lines(&header_lines);
         if popped.paused && self.conflates {

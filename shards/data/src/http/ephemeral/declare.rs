@@ -4,13 +4,20 @@ use std::rc::Rc;
 
 use queen_auth::{Operation, Resource::Topic};
 use queen_contracts::{Feature, queries::reads::GetDeclaration};
+use queen_ephemeral::Limits;
 use queen_ids::QueueKey;
-use queen_wire::{body::parse_configure, json::write::member};
+use queen_wire::{
+    body::{Options, parse_configure},
+    json::write::member,
+};
 use serde_json::Value;
 
 use super::reads::append_failed;
 use crate::{
-    http::handler::{ApiError, Call, Code, Edge, HandlerResult, Reply},
+    http::{
+        handler::{ApiError, Call, Code, Edge, HandlerResult, Reply},
+        ignored::ignored_line,
+    },
     shard::{
         engine::check_not_inbox,
         protocol::{Answer, Ask, ConfigureAsk, Configured, Deleted},
@@ -32,10 +39,11 @@ impl Edge {
             options: body.options,
             is_amendment: body.is_amendment,
         });
+        let defaults = self.engine.borrow().default_limits();
         let edge = Rc::clone(self);
         Ok(call.respond_with(async move {
             if let Err(refusal) = change {
-                return Ok(configured_reply(&edge.declared_already(ask).await?.ok_or(refusal)?));
+                return Ok(configured_reply(&edge.declared_already(ask).await?.ok_or(refusal)?, &defaults));
             }
             if ask.options.names_sla {
                 edge.check_feature("sla", Feature::EphemeralSla).await?;
@@ -45,7 +53,7 @@ impl Edge {
                 edge.check_members_know(ask.key.tenant, Feature::ShardedQueues).await?;
             }
             match edge.ask_owner(Ask::Configure(ask))?.await.answer {
-                Answer::Configured(configured) => Ok(configured_reply(&configured)),
+                Answer::Configured(configured) => Ok(configured_reply(&configured, &defaults)),
                 Answer::Refused(error) => Err(*error),
                 other => unreachable!("asked to configure a queue, got {other:?}"),
             }
@@ -114,8 +122,9 @@ fn deleted_reply(deleted: &Deleted) -> Reply {
 
 /// `{"queue","options","updatedAt"}`, with the options as they were sent. If some nodes could not be told, `failed`
 /// lists them.
-fn configured_reply(configured: &Configured) -> Reply {
-    Reply::object(201, |body| {
+fn configured_reply(configured: &Configured, defaults: &Limits) -> Reply {
+    let header_lines = ignored_line(ineffective_options(&configured.ask.options, defaults)).into();
+    let reply = Reply::object(201, |body| {
         member(body, "queue").text(&configured.ask.key.queue);
         member(body, "options").json(configured.ask.options_text.as_bytes());
         member(body, "updatedAt")
@@ -123,5 +132,23 @@ fn configured_reply(configured: &Configured) -> Reply {
         if !configured.failed.is_empty() {
             append_failed(body, &configured.failed);
         }
-    })
+    });
+    Reply { header_lines, ..reply }
+}
+
+/// A note for each option that is stored as it was sent, but does not apply that way on this node.
+fn ineffective_options(options: &Options, defaults: &Limits) -> Vec<String> {
+    let numbers = [
+        ("maxBytes", options.max_bytes, defaults.max_bytes, Some("QUEEN_EPHEMERAL_QUEUE_MAX_BYTES")),
+        ("maxLength", options.max_length, defaults.max_length, Some("QUEEN_EPHEMERAL_QUEUE_MAX_LENGTH")),
+        ("leaseSeconds", options.lease_seconds, defaults.lease_ms / 1000, None),
+        ("retryLimit", options.retry_limit, u64::from(defaults.retry_limit), None),
+    ];
+    let notes = numbers.into_iter().filter_map(|(name, asked, default, cap)| match (asked?, cap) {
+        (0, _) => Some(format!("{name}=0 (it means the default of {default})")),
+        (asked, Some(cap)) if asked > default => Some(format!("{name}={asked} ({cap} limits it to {default})")),
+        _ => None,
+    });
+    let is_incomplete = options.window_buffer.is_some_and(|window| (window.ms == 0) != (window.count == 0));
+    notes.chain(is_incomplete.then(|| "windowBuffer (it needs both ms and count)".to_owned())).collect()
 }

@@ -225,8 +225,8 @@ pub(crate) const DURABLE_POP: &[Field] = &[
     field(
         "conflation",
         Boolean,
-        "In a group's first pop: whether it gets only the newest message of each partition. It needs a named group \
-         and no `autoAck`.",
+        "In a group's first pop of the whole queue: whether it gets only the newest message of each partition. It \
+         needs a named group and no `autoAck`.",
     ),
     field("takeover", Boolean, "Whether to pop although the group has live Kafka members."),
     KAFKA,

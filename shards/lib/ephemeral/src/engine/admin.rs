@@ -15,6 +15,11 @@ const FREED_AT_ONCE: usize = 1000;
 const REARMED_AT_ONCE: u32 = 512;
 
 impl Engine {
+    /// The options of a queue without a declaration. Its bounds are also the highest that a declaration gets.
+    pub const fn default_limits(&self) -> Limits {
+        self.implicit
+    }
+
     /// Checks whether a queue can be declared: it exists, or there is room for it. Idle queues may be removed to make
     /// room.
     ///
