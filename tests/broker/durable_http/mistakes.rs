@@ -217,3 +217,21 @@ fn a_byte_order_mark_changes_no_answer_of_any_route() {
         assert!(response.status == 400 && response.text().contains(named), "{}", response.text());
     }
 }
+
+#[test]
+fn unreadable_requests_and_invalid_pops_count_as_refused() {
+    let broker = Broker::start(&[]);
+    let push = "POST /api/v1/push HTTP/1.1\r\nhost: b";
+    for (head, code) in [
+        (format!("{push}\r\ncontent-length: 99999999999"), "payload_too_large"),
+        (format!("{push}\r\ncontent-length: 1\r\nexpect: more"), "expectation_failed"),
+        (format!("{push}{}", "\r\nx: y".repeat(500)), "head_too_large"),
+        ("GET /health HTTP/2.0\r\nhost: b".to_owned(), "http_version"),
+        ("GET /api/v1/pop HTTP/1.1\r\nhost: b".to_owned(), "bad_request"),
+    ] {
+        let mut client = broker.connect();
+        client.send(format!("{head}\r\n\r\n"));
+        assert!(client.response().text().contains(code), "{code}");
+        assert_eq!(broker.counter(&format!("queen_refused_requests_total{{code=\"{code}\"}}")), 1, "{code}");
+    }
+}

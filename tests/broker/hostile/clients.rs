@@ -28,6 +28,7 @@ fn a_request_head_that_takes_too_long_is_rejected() {
     let head = b"GET /health HTTP/1.1\r\nhost: b\r\nx: ".iter().copied().chain(std::iter::repeat_n(b'y', 1_000));
     send_slowly(&mut hostile, head, Duration::from_millis(100));
     assert_fails(&hostile.response(), (408, "request_timeout"));
+    assert!(fixture.broker.counter(r#"queen_refused_requests_total{code="request_timeout"}"#) >= 1);
     assert!(hostile.is_closed_by_peer());
     fixture.assert_unharmed();
 }

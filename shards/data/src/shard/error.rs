@@ -119,6 +119,14 @@ codes! {
     PreconditionFailed 412 "precondition_failed" None;
     /// A request body, message, timer payload, key or value exceeds its size limit.
     PayloadTooLarge 413 "payload_too_large" None;
+    /// The request's head or body did not arrive in time.
+    RequestTimeout 408 "request_timeout" None;
+    /// The `Expect` header is not `100-continue`.
+    ExpectationFailed 417 "expectation_failed" None;
+    /// The request's head is too long, or has too many headers.
+    HeadTooLarge 431 "head_too_large" None;
+    /// The request is neither HTTP/1.0 nor HTTP/1.1.
+    HttpVersion 505 "http_version" None;
     /// The request asks for a WebSocket version other than 13.
     UpgradeRequired 426 "upgrade_required" None;
     /// An ephemeral queue with the policy `reject` has reached its limits, or a push would exceed a durable one's

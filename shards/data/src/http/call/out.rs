@@ -275,7 +275,7 @@ impl ResponseBuffer {
     pub(crate) fn fail(&mut self, error: &HttpError) {
         let mut body = Vec::with_capacity(128);
         response::append_error(&mut body, &error.to_string(), error.code());
-        let reply = Reply::json(error.status(), body);
+        let reply = Reply { code: Code::from_word(error.code()), ..Reply::json(error.status(), body) };
         self.reply(&Frame::last(Instant::now()), &reply);
     }
 

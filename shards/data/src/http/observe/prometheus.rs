@@ -104,7 +104,7 @@ fn process_families(page: &mut Page, node: &Node, shards: &[Observation]) {
 /// The HTTP port: refused requests, unsent responses, TLS and authentication.
 fn edge_families(page: &mut Page, node: &Node, shards: &[Observation]) {
     let name = "queen_refused_requests_total";
-    page.family(name, "counter", "Refused HTTP requests, by error code. Unreadable ones are not counted.");
+    page.family(name, "counter", "Refused HTTP requests, by error code.");
     for code in Code::all() {
         page.sample(name, &[("code", &code.word())], total(shards, |shard| shard.refused[code as usize]));
     }
