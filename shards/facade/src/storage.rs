@@ -72,6 +72,7 @@ impl Storage for HttpStorage {
         access::may_consume(credential: &Credential) -> Result<(), Refusal>;
 
         groups::group(credential: &Credential, name: &str) -> Result<Option<Presence>, Refusal>;
+        groups::has_live_members(credential: &Credential, name: &str, stored: &Presence) -> Result<bool, Refusal>;
         groups::list_groups(credential: &Credential) -> Result<GroupList, Refusal>;
         groups::offsets(credential: &Credential, group: GroupId, queues: Option<Vec<QueueId>>)
             -> Result<Vec<StoredOffsets>, Refusal>;

@@ -101,12 +101,22 @@ def both(request, start_node, start_facade):
     return groups
 
 
-def test_a_listener_does_not_delete_a_group_that_has_members_at_a_facade(both):
-    listener, facade = both
-    ok(facade.enter().commit({0: 9}))
-    assert (listener.delete().error_code, facade.offsets()) == (Code.NON_EMPTY_GROUP, {0: 9})
-    ok(facade.leave())
-    ok(listener.delete())
+def test_a_listener_and_a_facade_delete_nothing_of_a_group_that_has_members_at_the_other(both):
+    for member, tool in both, reversed(both):
+        ok(member.enter().commit({0: 9}))
+        codes = tool.delete().error_code, tool.delete_offset().error_code
+        assert (codes, member.offsets()) == ((Code.NON_EMPTY_GROUP, Code.GROUP_SUBSCRIBED_TO_TOPIC), {0: 9})
+        ok(member.leave())
+        ok(tool.delete_offset())
+        ok(tool.delete())
+
+
+def test_the_members_of_a_killed_facade_do_not_keep_the_next_from_deleting_their_group(node, group):
+    ok(group.enter().commit({0: 3}))
+    node.facade.kill()
+    node.facade.restart()
+    assert keys(node, "qk:live:")
+    ok(Group(node.connect()).delete())
 
 
 def test_a_group_starts_from_its_cursors_and_the_later_commit_counts(both):

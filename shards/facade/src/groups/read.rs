@@ -13,7 +13,7 @@ use queen_listener::kafka::storage::{Cause, Credential, GroupList, Refusal};
 use queen_model::{
     id::QueueId,
     kafka::{
-        facade_keys::{self, GROUPS_PREFIX, Group, Offset},
+        facade_keys::{self, GROUPS_PREFIX, Group, Live, Offset},
         group_json::{GroupNames, GroupOffsets, PartitionOffset, TopicOffsets},
         groups::{CommittedOffset, GroupId, Presence},
     },
@@ -125,6 +125,21 @@ pub(crate) async fn group(backend: &Backend, credential: &Credential, name: &str
             row.and_then(|row| Group::read(&row.key, row.json())).map(|group| group.presence())
         }
     })
+}
+
+/// Only a listener's members count: a facade's are known to the coordinator here, or left from a process that has died.
+/// Queen shows a listener's presence if that has members, and otherwise the one in the live key.
+pub(crate) async fn has_live_members(
+    backend: &Backend,
+    credential: &Credential,
+    name: &str,
+    stored: &Presence,
+) -> Result<bool, Refusal> {
+    if stored.members == 0 {
+        return Ok(false);
+    }
+    let row = keys::get(backend, credential, &facade_keys::live_key(name)).await?;
+    Ok(row.and_then(|row| Live::read(&row.key, row.json())).is_none_or(|live| live.presence != *stored))
 }
 
 /// States and members are those in this process. What Queen has of them may be left from one that has died.

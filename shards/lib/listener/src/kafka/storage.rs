@@ -432,6 +432,11 @@ pub trait Storage: 'static {
     /// The same of all groups.
     async fn list_groups(&self, credential: &Credential) -> Result<GroupList, Refusal>;
 
+    /// Whether what [`group`](Self::group) has returned shows members that have to be taken for alive.
+    async fn has_live_members(&self, _: &Credential, _name: &str, stored: &Presence) -> Result<bool, Refusal> {
+        Ok(stored.members > 0)
+    }
+
     /// A group's offsets in these queues, or in all.
     async fn offsets(
         &self,

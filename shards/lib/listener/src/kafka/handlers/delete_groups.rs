@@ -7,7 +7,7 @@ use queen_wire::kafka::{
 };
 
 use super::{CHANGES_MAX, Call, Host, for_each, remove_repeats};
-use crate::kafka::groups::{GroupRequest, UNAVAILABLE};
+use crate::kafka::groups::{GroupRequest, UNAVAILABLE, refusal_code};
 use crate::kafka::storage::Storage;
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Response<'a> {
@@ -20,13 +20,17 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a
     Response { throttle_time_ms: 0, results: results.await }
 }
 
-async fn delete<H: Host>(call: Call<'_, H>, name: &str) -> ErrorCode {
-    let code = match call.stored_group(name).await {
-        // They may be at a facade. What a facade finds stored may be left from its predecessor.
-        Ok(stored) if stored.members > 0 && H::Storage::KEEPS_MEMBERS => ErrorCode::NON_EMPTY_GROUP,
-        Ok(_) => call.ask_group(name, GroupRequest::Delete).await.err().unwrap_or_default(),
-        Err(code) => code,
-    };
+async fn delete(call: Call<'_, impl Host>, name: &str) -> ErrorCode {
+    let code = delete_if_empty(call, name).await.err().unwrap_or_default();
     call.audit(name, code);
     code
+}
+
+async fn delete_if_empty(call: Call<'_, impl Host>, name: &str) -> Result<(), ErrorCode> {
+    let stored = call.stored_group(name).await?;
+    // The coordinators of a listener and of a facade do not know each other's members.
+    if call.storage().has_live_members(&call.credential(), name, &stored).await.map_err(refusal_code)? {
+        return Err(ErrorCode::NON_EMPTY_GROUP);
+    }
+    call.ask_group(name, GroupRequest::Delete).await.map(drop)
 }

@@ -4,13 +4,15 @@ use queen_auth::Resource;
 use queen_kafka::topic::TopicRef;
 use queen_wire::kafka::{
     ErrorCode,
+    consumer_protocol::PROTOCOL_TYPE,
     offset_commit::{ResponsePartition, ResponseTopic},
     offset_delete::{Request, Response},
 };
 
 use super::{Call, Host, offset_commit::refuse_accepted, pacing};
 use crate::kafka::{
-    groups::{GroupAnswer, GroupRequest},
+    groups::{GroupAnswer, GroupRequest, refusal_code},
+    storage::Storage,
     topics::Freshness,
 };
 
@@ -24,7 +26,7 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
 }
 
 async fn delete<'a>(call: Call<'_, impl Host>, request: &Request<'a>) -> Result<Vec<ResponseTopic<'a>>, ErrorCode> {
-    call.stored_group(request.group_id).await?;
+    let is_consumed_elsewhere = has_consumers_elsewhere(call, request.group_id).await?;
     call.prepare(request.topics.iter().map(|topic| Resource::Topic(topic.name))).await;
     let (mut topics, mut deletions) = (Vec::new(), Vec::new());
     for topic in &request.topics {
@@ -42,10 +44,28 @@ async fn delete<'a>(call: Call<'_, impl Host>, request: &Request<'a>) -> Result<
         topics.push(ResponseTopic { name: topic.name.into(), partitions: pacing::collect(partitions).await });
         deletions.push((topic.name.to_owned(), offsets));
     }
+    if is_consumed_elsewhere {
+        // Their subscriptions are unknown here, and so count as all topics.
+        topics.iter_mut().for_each(|topic| refuse_accepted(topic, ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC));
+        return Ok(topics);
+    }
     let GroupAnswer::Codes(codes) = call.ask_group(request.group_id, GroupRequest::DeleteOffsets(deletions)).await?
     else {
         unreachable!("the answer matches the request")
     };
     topics.iter_mut().zip(codes).for_each(|(topic, code)| refuse_accepted(topic, code));
     Ok(topics)
+}
+
+/// Whether a group's members are at a facade while this is a listener, or the reverse. Fails if they are no consumers.
+async fn has_consumers_elsewhere(call: Call<'_, impl Host>, name: &str) -> Result<bool, ErrorCode> {
+    let stored = call.stored_group(name).await?;
+    if !call.storage().has_live_members(&call.credential(), name, &stored).await.map_err(refusal_code)? {
+        return Ok(false);
+    }
+    match call.ask_group(name, GroupRequest::Describe).await? {
+        GroupAnswer::Description(Some(_)) => Ok(false),
+        _ if &*stored.protocol_type == PROTOCOL_TYPE => Ok(true),
+        _ => Err(ErrorCode::NON_EMPTY_GROUP),
+    }
 }
