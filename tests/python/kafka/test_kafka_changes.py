@@ -36,7 +36,7 @@ def test_a_broker_learns_that_another_one_has_deleted_an_empty_topic(pair):  # n
     eventually("the deletion", lambda: second.fetch(max_wait_ms=100).error_code == Code.UNKNOWN_TOPIC_OR_PARTITION)
 
 
-def test_the_log_says_where_to_move_a_group_that_stops_at_a_damaged_row(database, start_node):
+def test_the_log_says_where_to_move_a_group_that_stops_at_a_damaged_row(database, start_node, start_facade):
     node = start_node(DATABASE_URL=database)
     for payloads in (["a"], ["b", "c"], ["d"]):
         node.push(*payloads)
@@ -44,7 +44,11 @@ def test_the_log_says_where_to_move_a_group_that_stops_at_a_damaged_row(database
     node.restart()
     assert node.pop_data(1) == ["a"]
     assert not node.pop()
-    assert node.connect().fetch(1).error_code == KAFKA_STORAGE_ERROR
+    for server in node, start_facade(node.url):
+        assert [server.connect().fetch(offset).error_code for offset in (0, 1, 3)] == [0, KAFKA_STORAGE_ERROR, 0]
+    for offset, expected in (0, (1, None)), (1, (0, "CORRUPT_MESSAGE")), (3, (1, None)), (4, (0, None)):
+        [entry] = node.call("POST", "fetch", {"entries": [{"queue": TOPIC, "partition": "0", "offset": offset}]})["entries"]
+        assert (len(entry["records"]), entry.get("error")) == expected
     [line] = eventually("the log line", lambda: [line for line in node.log if "cannot be decoded" in line])
     assert "consumers stop before it" in line
     assert f"queue={TOPIC} partition=0 first_offset=1 resume_offset=3" in line.replace('"', "")

@@ -591,6 +591,9 @@ pub struct FetchEntry {
 pub struct Fetched {
     /// The error, if there is one.
     pub error: Option<FetchError>,
+    /// Whether it has no messages because the next segment is damaged. Unlike an error, that ends no wait: a reader can only
+    /// ask again, and would do so without a pause.
+    pub is_at_damage: bool,
     /// The partition's id, if it has a row.
     pub partition: Option<PartitionId>,
     /// The queue's [option](crate::options::TopicOptions::plain_payloads) for Kafka's records.

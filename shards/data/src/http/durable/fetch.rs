@@ -27,6 +27,9 @@ use crate::{
     shard::protocol::payload_of,
 };
 
+/// The error of an entry whose segment is damaged.
+const CORRUPT: &str = "CORRUPT_MESSAGE";
+
 /// The parsed fetch. The response repeats its queues and partitions. If its wait ends early, the fetch is sent again
 /// without a wait.
 pub(super) struct FetchPlan {
@@ -193,6 +196,7 @@ impl FetchPlan {
             append_ends(body, fetched);
         }
         match fetched.error {
+            None if fetched.is_at_damage => member(body, "error").plain(CORRUPT),
             None => {}
             Some(FetchError::Unknown) => member(body, "error").plain(UNKNOWN),
             Some(FetchError::OutOfRange) => member(body, "error").plain(OUT_OF_RANGE),
@@ -224,7 +228,7 @@ impl Position {
         append_ends(body, fetched);
         match found {
             _ if fetched.error == Some(FetchError::Unknown) => member(body, "error").plain(UNKNOWN),
-            Err(_) => member(body, "error").plain("CORRUPT_MESSAGE"),
+            Err(_) => member(body, "error").plain(CORRUPT),
             Ok(found) => member(body, "found").or_null(*found, |value, (offset, time_ms)| {
                 value.object(|body| {
                     member(body, "offset").number(offset);

@@ -126,6 +126,7 @@ impl<T: Copy> Log<T> {
         let (row, more) = (&self.cache[partition], Some(Awaited::Messages(partition)));
         let mut fetched = Fetched {
             error: None,
+            is_at_damage: false,
             partition: Some(row.id),
             plain_payloads: self.cache[queue].row.options.topic.plain_payloads,
             number: row.number,
@@ -157,6 +158,7 @@ impl<T: Copy> Log<T> {
         let Taken { slices, bytes: size, obstacle } = self.slices(key, partition, &range)?;
         fetch.lacks_bucket |= obstacle == Some(Obstacle::BucketOutage);
         fetched.next = next_readable(&self.cache[partition], slices.last().map_or(range.from, |last| last.to));
+        fetched.is_at_damage = obstacle == Some(Obstacle::Damage) && slices.is_empty();
         fetched.slices = slices;
         let size = (size as u64).max(u64::from(!fetched.slices.is_empty()));
         Some((fetched, more, size))

@@ -223,12 +223,14 @@ impl Reader<'_> {
         let mut stops = Vec::new();
         for (cursor, entry) in cursors.iter_mut().zip(entries) {
             let before = cursor.next;
-            stops.push(match &entry.error {
+            // Older brokers do not report damage, so it is recognized by the offsets.
+            let error = entry.error.filter(|error| error != "CORRUPT_MESSAGE");
+            stops.push(match &error {
                 Some(error) => Some(Stop::Refused(error.clone())),
                 None if before < entry.high_watermark => Some(Stop::Damage),
                 None => (entry.high_watermark < entry.log_end_offset).then_some(Stop::OpenTransaction),
             });
-            if entry.error.is_none() {
+            if error.is_none() {
                 cursor.next = entry.next_offset.clamp(before, cursor.end);
             } else if entry.log_start_offset > before {
                 let lost = counted(entry.log_start_offset - before, "message");
