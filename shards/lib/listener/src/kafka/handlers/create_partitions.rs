@@ -19,7 +19,8 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a
             check_change(call, place, repeated.contains(topic.name))?;
             call.configure(topic.name, request.validate_only, |copy| grow(call, topic, copy)).await
         };
-        let grown = grown.await.inspect_err(|error| call.audit_refusal(place, topic.name, request.validate_only, error));
+        let grown =
+            grown.await.inspect_err(|error| call.audit_refusal(place, topic.name, request.validate_only, error));
         let error = grown.err().unwrap_or_default();
         ResponseTopic { name: topic.name.into(), error_code: error.code, error_message: error.message }
     });
