@@ -8,8 +8,8 @@ use crate::{
     Context,
     client::Request,
     error::{Error, Result, suggestion},
-    not_empty,
     group::QUEUE_MODE,
+    not_empty,
     output::{
         Listing,
         cells::{self, plain},

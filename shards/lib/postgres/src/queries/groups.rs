@@ -382,7 +382,9 @@ impl Run<ChangeCursors<'_>> for Session {
             }
             GroupAction::Delete { registration } => {
                 let deletion: [&(dyn ToSql + Sync); 3] = [&queues, &&**group, registration];
-                let rows = staged_offsets::forget_group_with(self, (*tenant, group), (&queues, None), (&DELETE, &deletion)).await?;
+                let rows =
+                    staged_offsets::forget_group_with(self, (*tenant, group), (&queues, None), (&DELETE, &deletion))
+                        .await?;
                 // After the cursors are gone, or retention could note the queue again.
                 if &**group == QUEUE_MODE {
                     super::queue_mode::set(self, &queues, false).await?;

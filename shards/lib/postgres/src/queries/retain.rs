@@ -144,8 +144,9 @@ pub(crate) async fn retain(session: &Session, step: &Retain) -> Result<AdminOutc
         holds.iter().flat_map(|(id, hold)| hold.instead_of.iter().map(move |group| format!("{id}{group}"))).collect();
     let Retain { queue, age_us, consumed_age_us, .. } = step;
     let groupless = (consumed_age_us.is_some() && queue_mode::detect(session, step).await?).then_some(QUEUE_MODE);
-    let rows =
-        session.query(&EXPIRED, &[&Id(*queue), &after, &limit, age_us, consumed_age_us, &offsets, &replaced, &groupless]).await?;
+    let rows = session
+        .query(&EXPIRED, &[&Id(*queue), &after, &limit, age_us, consumed_age_us, &offsets, &replaced, &groupless])
+        .await?;
     let mut resume_after = rows.get(step.limit as usize - 1).map(|last| count(last, 3)).transpose()?;
     for row in rows.iter().rev() {
         if get(row, 4)? {

@@ -94,7 +94,12 @@ pub enum Step {
 ///
 /// # Errors
 /// See [`BackupError`].
-pub fn back_up(data_dir: &Path, to: &Path, keys: &KeyRing, on_step: &mut dyn FnMut(Step)) -> Result<BackupReport, BackupError> {
+pub fn back_up(
+    data_dir: &Path,
+    to: &Path,
+    keys: &KeyRing,
+    on_step: &mut dyn FnMut(Step),
+) -> Result<BackupReport, BackupError> {
     check_store_exists(data_dir)?;
     // This also waits for a restore.
     let _keeps_files = keep_files(data_dir)?;

@@ -18,7 +18,8 @@ pub(crate) fn detect(connection: &Connection, step: &Retain) -> Result<bool> {
     }
     let sql = "SELECT 1 FROM (SELECT id FROM partition WHERE queue_id = ?1 AND number > ?2 ORDER BY number LIMIT ?3) p
         CROSS JOIN cursor c ON c.partition_id = p.id AND c.group_name = ?4";
-    let has_cursor = connection.has_row(sql, params![step.queue.0, step.after.cast_signed(), step.limit, QUEUE_MODE])?;
+    let has_cursor =
+        connection.has_row(sql, params![step.queue.0, step.after.cast_signed(), step.limit, QUEUE_MODE])?;
     if has_cursor {
         set(connection, step.queue, true)?;
     }

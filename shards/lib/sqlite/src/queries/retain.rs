@@ -91,8 +91,11 @@ pub(crate) fn retain(
     let mut segments_left = step.limit;
     for partition in &page {
         let hold = holds.remove(&partition.id).unwrap_or_default();
-        let consumed =
-            if step.consumed_age_us.is_some() { partition.consumed(connection, step.queue, has_queue_mode, &hold)? } else { 0 };
+        let consumed = if step.consumed_age_us.is_some() {
+            partition.consumed(connection, step.queue, has_queue_mode, &hold)?
+        } else {
+            0
+        };
         let expired = partition.walk(connection, partition.log_start, segments_left, |segment, _| {
             let is_consumed = is_old(segment, step.consumed_age_us) && segment.next <= consumed;
             partition.is_stable(segment) && (is_old(segment, step.age_us) || is_consumed)
