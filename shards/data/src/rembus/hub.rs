@@ -158,6 +158,11 @@ impl Hub {
     }
 }
 
+/// What follows a component's name in the audit log.
+pub(super) fn user_suffix(user: Option<&str>) -> String {
+    user.map(|user| format!(" (User:{})", user.escape_debug())).unwrap_or_default()
+}
+
 impl Rembus {
     /// Restores the router's state, starts the tasks around it, and then runs its timers.
     pub(super) async fn run_router(self: Rc<Self>) {
@@ -321,11 +326,13 @@ impl Rembus {
                     })
                     .detach();
                 }
-                Output::Unsubscribed { tenant, topic, name } => {
+                Output::Unsubscribed { tenant, topic, name, user } => {
                     if let Some(tenant) = hub.queues.catalog.tenant(&tenant) {
                         let rembus = Rc::clone(self);
-                        rt::spawn_local(async move { rembus.delete_subscription(&(tenant, topic), &name).await })
-                            .detach();
+                        rt::spawn_local(async move {
+                            rembus.delete_subscription(&(tenant, topic), &name, user.as_deref()).await;
+                        })
+                        .detach();
                     }
                 }
                 Output::Presence(name) => hub.queues.presence_changed(&name),
@@ -337,7 +344,7 @@ impl Rembus {
                 Output::Audit { name, user, command, topic, is_allowed } => {
                     let name = name.as_deref().unwrap_or("an anonymous component");
                     let outcome = if is_allowed { "has used" } else { "was refused" };
-                    let user = user.map(|user| format!(" (User:{})", user.escape_debug())).unwrap_or_default();
+                    let user = user_suffix(user.as_deref());
                     tracing::info!(target: AUDIT_TARGET, "rembus: {name}{user} {outcome} the command {command} on {topic}");
                 }
                 // Stop the way an operator would: by a signal.

@@ -37,6 +37,8 @@ pub(crate) struct Catalog {
     failed_ms: Cell<Option<u64>>,
     /// Whether publications that wait for a lookup may be able to go on.
     has_news: Cell<bool>,
+    /// Whether a tenant without queues has been logged.
+    has_warned: Cell<bool>,
 }
 
 /// Which kind of queue has a topic's name, if any.
@@ -75,6 +77,9 @@ const TOPICS_MAX: usize = 100_000;
 /// Topics that are looked up together.
 const TOPICS_AT_ONCE: usize = 1000;
 
+pub(super) const NO_QUEUES: &str =
+    "what follows a dot in a name is a tenant, and this one has no queues. Use a name without a dot";
+
 fn can_be_queue(topic: &str) -> bool {
     !topic.is_empty() && !topic.contains('\0')
 }
@@ -96,17 +101,22 @@ impl Catalog {
             unanswered_since_ms: Cell::new(None),
             failed_ms: Cell::new(None),
             has_news: Cell::new(false),
+            has_warned: Cell::new(false),
         }
     }
 
     /// The tenant whose queues are topics of a Rembus tenant. Without the tenancy header, only names without a dot have
-    /// queues.
+    /// queues. The first tenant without queues is logged.
     pub(crate) fn tenant(&self, tenant: &str) -> Option<TenantId> {
-        match tenant {
-            NO_TENANT => Some(TenantId::DEFAULT),
+        let id = match tenant {
+            NO_TENANT => return Some(TenantId::DEFAULT),
             _ if self.shard.node.config.tenancy_header => TenantId::parse(tenant.as_bytes()),
             _ => None,
+        };
+        if id.is_none() && !self.has_warned.replace(true) {
+            tracing::warn!("rembus: publications in the tenant {tenant:?} are never stored: {NO_QUEUES}");
         }
+        id
     }
 
     /// Whether a topic is a queue, or may be one. While the database cannot be reached, a topic that is not cached

@@ -42,7 +42,7 @@ use queen_runtime::{self as rt, Notify};
 
 use self::{
     backlog::{Backlog, Waiting},
-    catalog::{Kind, LOOK_UP_TIMEOUT, QueueName},
+    catalog::{Kind, LOOK_UP_TIMEOUT, NO_QUEUES, QueueName},
     durable::DurableSubscription,
     message::{Message, SharedMessages},
     tail::Tail,
@@ -51,7 +51,7 @@ pub(super) use self::{
     backlog::{Backlogs, Stage},
     catalog::Catalog,
 };
-use super::{Rembus, memory, persistence, tenant_name};
+use super::{AUDIT_TARGET, Rembus, hub::user_suffix, memory, persistence, tenant_name};
 use crate::{
     peers::DEFAULT_PARTITION,
     shard::{
@@ -222,14 +222,15 @@ impl Rembus {
 
     /// Delivers a publication whose topic is no durable queue.
     async fn publish(self: &Rc<Self>, kind: Kind, tenant: TenantId, submission: &Submission) {
-        if kind == Kind::EphemeralQueue {
+        let is_new = self.hub().router.borrow_mut().note_submission(submission, self.shard.now_ms());
+        if is_new && kind == Kind::EphemeralQueue {
             // It does not count for the tenant's rate: a publisher that wants no ack could not learn of that refusal.
             match self.admit(tenant, Write::Ephemeral { messages: 0, by_operator: false }) {
                 Ok(admission) => self.push(admission, tenant, submission).await,
                 Err(error) => self.lost(DropReason::Store, NOT_PUSHED, &submission.topic, error),
             }
         }
-        self.hub().router.borrow_mut().publish(submission, self.shard.now_ms());
+        self.hub().router.borrow_mut().publish(submission, is_new, self.shard.now_ms());
         self.apply_outputs_of(Some(submission.link));
     }
 
@@ -463,7 +464,11 @@ impl Rembus {
     pub(super) async fn prepare(self: Rc<Self>, subscriptions: Vec<Subscription>, link: LinkId, mut message: Bytes) {
         let catalog = &self.hub().queues.catalog;
         let named = subscriptions.into_iter().filter_map(|subscription| {
-            Some(((catalog.tenant(&subscription.tenant)?, Arc::clone(&subscription.topic)), subscription))
+            let (tenant, topic) = (catalog.tenant(&subscription.tenant), Arc::clone(&subscription.topic));
+            if let (None, Some(name), Since::Missed(_)) = (tenant, &subscription.name, subscription.since) {
+                self.warn(format_args!("{name} gets no replay of {topic:?}: {NO_QUEUES}"));
+            }
+            Some(((tenant?, topic), subscription))
         });
         let named: Vec<_> = named.collect();
         let mut look_up = pin!(catalog.look_up(Vec::from_iter(named.iter().map(|(name, _)| name.clone()))));
@@ -493,7 +498,7 @@ impl Rembus {
     }
 
     async fn prepare_one(self: &Rc<Self>, queue: &QueueName, subscription: &Subscription) {
-        let Subscription { tenant, topic, name, since, no_creation } = subscription;
+        let Subscription { tenant, topic, name, user, since, no_creation } = subscription;
         let is_queue = self.hub().queues.catalog.is_durable(queue);
         let subscriber = match (name, since) {
             (Some(name), Since::Missed(ns)) => Some((name, start_at(*ns))),
@@ -503,7 +508,7 @@ impl Rembus {
                 Some((name, Start::All))
             }
             (Some(name), Since::Now) if is_queue && persistence::has_subscription(&self.shard, queue, name).await => {
-                self.delete_subscription(queue, name).await;
+                self.delete_subscription(queue, name, user.as_deref()).await;
                 None
             }
             _ => None,
@@ -514,8 +519,15 @@ impl Rembus {
             }
             return;
         };
+        let was_ephemeral = self.hub().queues.catalog.kind(queue) == Some(Kind::EphemeralQueue);
         if !is_queue && !self.make_queue(queue).await {
             return;
+        }
+        if was_ephemeral {
+            self.warn(format_args!(
+                "the ephemeral queue {topic:?} gets no more publications: {name} has asked for a replay, so they go \
+                 to a new durable queue of that name"
+            ));
         }
         if *since != Since::AsBefore {
             persistence::set_subscription(&self.shard, queue, name, true).await;
@@ -563,12 +575,14 @@ impl Rembus {
         }
     }
 
-    /// Ends a durable subscription, and deletes its consumer group.
-    pub(super) async fn delete_subscription(&self, queue: &QueueName, name: &Arc<str>) {
+    /// Ends a durable subscription, and deletes its consumer group. `user` is for the audit log.
+    pub(super) async fn delete_subscription(&self, queue: &QueueName, name: &Arc<str>, user: Option<&str>) {
         self.hub().queues.end_durable(name, queue);
         persistence::set_subscription(&self.shard, queue, name, false).await;
         let action = GroupAction::Delete { registration: true };
         let (tenant, topic) = queue.clone();
+        let user = user_suffix(user);
+        tracing::info!(target: AUDIT_TARGET, "rembus: {name}{user} is unsubscribed from {topic}, which deletes its consumer group");
         let change = GroupChange { tenant, group: Arc::clone(name), queue: Some(topic), action };
         if let Err(failure) = self.shard.store.request(Request::ChangeGroup(change)).await {
             tracing::warn!("rembus: cannot delete the consumer group {name}: {failure}");

@@ -40,8 +40,8 @@ const WAIT_MS: u64 = 1000;
 /// The most bytes of messages that are read at once.
 const BYTES_MAX: u64 = 4 << 20;
 
-/// The most partitions that are followed.
-const PARTITIONS_MAX: u32 = 1000;
+/// The most partitions that are listed at once.
+const PARTITIONS_AT_ONCE: u32 = 1000;
 
 /// The pause after a failure, and the first one while a queue has no partitions. The next ones are longer.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -67,9 +67,14 @@ impl Tail {
             match self.find_partitions(&rembus, offsets.last).await {
                 Ok(None) => break rembus.hub().queues.catalog.note(&self.queue, Kind::Topic),
                 Ok(Some(rows)) => {
+                    let may_have_more = rows.len() == PARTITIONS_AT_ONCE as usize;
                     for row in rows {
                         offsets.last = row.number;
                         offsets.next.insert(row.name, if is_new { row.next } else { row.log_start });
+                    }
+                    // A partition that is left for later would count as new, and be read from its start.
+                    if is_new && may_have_more {
+                        continue;
                     }
                 }
                 Err(()) => {
@@ -103,7 +108,7 @@ impl Tail {
     /// The partitions with a higher number than `after`. `None` if there is no such queue.
     async fn find_partitions(&self, rembus: &Rc<Rembus>, after: u64) -> Result<Option<Vec<ChangedRow>>, ()> {
         let (tenant, queue) = self.queue.clone();
-        let entries = vec![ChangedEntry { queue, since_us: None, after, limit: PARTITIONS_MAX }];
+        let entries = vec![ChangedEntry { queue, since_us: None, after, limit: PARTITIONS_AT_ONCE }];
         Ok(rembus.shard.store.query(ListChanged { tenant, entries }).await.map_err(drop)?.entries.pop().flatten())
     }
 

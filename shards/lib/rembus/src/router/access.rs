@@ -184,11 +184,16 @@ impl<H: Host> Router<H> {
         topics
     }
 
+    /// With users, the name of the principal of a peer's present link.
+    pub(super) fn user(&self, peer: PeerKey) -> Option<Box<str>> {
+        self.principal(peer)?.identity().subject.clone()
+    }
+
     /// Reports an administrator's command for the audit log.
     pub(super) fn audit(&mut self, link: LinkId, command: &str, topic: &str, is_allowed: bool) {
         let peer = self.links[&link].peer;
         let name = self.peers[peer].name.clone();
-        let user = self.principal(peer).and_then(|principal| principal.identity().subject.clone());
+        let user = self.user(peer);
         self.output.push(Output::Audit { name, user, command: command.into(), topic: topic.into(), is_allowed });
     }
 

@@ -212,6 +212,8 @@ pub enum Output {
         topic: Arc<str>,
         /// The name.
         name: Arc<str>,
+        /// With users, the name of its principal, if it is connected.
+        user: Option<Box<str>>,
     },
     /// A durable subscriber has started or stopped accepting publications.
     Presence(Arc<str>),

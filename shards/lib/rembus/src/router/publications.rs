@@ -83,7 +83,8 @@ impl<H: Host> Router<H> {
         }
         let tenant = Arc::clone(&self.peers[publisher].tenant);
         if pattern::is_pattern(publication.topic) || !self.host.is_queue(&tenant, publication.topic) {
-            return self.publish_now(link, &tenant, publication, message, self.received);
+            let is_new = self.note_publication(publisher, publication);
+            return self.publish_now(link, &tenant, publication, message, self.received, is_new);
         }
         let id = self.unique_id(publication);
         self.publishers.insert(self.now_ms, id, link);
@@ -100,7 +101,16 @@ impl<H: Host> Router<H> {
         }));
     }
 
-    /// Delivers a publication without storing it. Its link may have ended.
+    /// Remembers a publication. Returns false if it is an exactly-once resend, or has come by another route before.
+    pub(super) fn note_publication(&mut self, publisher: PeerKey, publication: &Publication<'_>) -> bool {
+        let Some(id) = publication.id else { return true };
+        let is_repeated =
+            publication.flags.is_once() && self.peers[publisher].exactly_once_ids.insert(self.now_ms, id, ()).is_some();
+        let was_here = is_unique(publication) && self.mark_seen(id, publication.topic);
+        !(is_repeated || was_here && self.peers[publisher].is_broker)
+    }
+
+    /// Acks a publication without storing it, and delivers it if it is new. Its link may have ended.
     pub(super) fn publish_now(
         &mut self,
         link: LinkId,
@@ -108,21 +118,16 @@ impl<H: Host> Router<H> {
         publication: &Publication<'_>,
         message: &Bytes,
         received: u64,
+        is_new: bool,
     ) {
         let publisher = self.links.get(&link).map(|link| link.peer);
-        if let (Some(id), Some(publisher)) = (publication.id, publisher) {
-            if publication.flags.is_acked() {
-                self.send(link, frame::ack(id));
-            }
-            let is_repeated = publication.flags.is_once()
-                && self.peers[publisher].exactly_once_ids.insert(self.now_ms, id, ()).is_some();
-            let was_here = is_unique(publication) && self.mark_seen(id, publication.topic);
-            if is_repeated || was_here && self.peers[publisher].is_broker {
-                return;
-            }
+        if let Some(id) = publication.id.filter(|_| publication.flags.is_acked() && publisher.is_some()) {
+            self.send(link, frame::ack(id));
         }
-        let origin = Origin { peer: publisher, publisher: None, tenant, is_stored: false, received };
-        self.deliver(&origin, publication, message, None);
+        if is_new {
+            let origin = Origin { peer: publisher, publisher: None, tenant, is_stored: false, received };
+            self.deliver(&origin, publication, message, None);
+        }
     }
 
     /// Delivers a publication to all subscribers. `message` is its frame. Other brokers get it with a unique id:

@@ -77,6 +77,8 @@ pub struct Subscription {
     pub topic: Arc<str>,
     /// The subscriber's name, if it has one.
     pub name: Option<Arc<str>>,
+    /// With users, the name of its principal.
+    pub user: Option<Box<str>>,
     /// Where the subscription starts.
     pub since: Since,
     /// Present if it is durable, and its subscriber may not create the queue.
@@ -183,12 +185,20 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Delivers a publication whose topic is no queue after all.
-    pub fn publish(&mut self, submission: &Submission, now_ms: u64) {
+    /// Remembers a publication whose topic is no durable queue. Returns false if it is a duplicate.
+    pub fn note_submission(&mut self, submission: &Submission, now_ms: u64) -> bool {
+        self.now_ms = now_ms;
+        let Ok(Frame::Publication(publication)) = Frame::read_again(&submission.message) else { return false };
+        let publisher = self.links.get(&submission.link).map(|link| link.peer);
+        publisher.is_none_or(|publisher| self.note_publication(publisher, &publication))
+    }
+
+    /// Acks such a publication, and delivers it if [`note_submission`](Self::note_submission) has found it new.
+    pub fn publish(&mut self, submission: &Submission, is_new: bool, now_ms: u64) {
         self.now_ms = now_ms;
         let Submission { tenant, link, message, received, .. } = submission;
         if let Ok(Frame::Publication(publication)) = Frame::read_again(message) {
-            self.publish_now(*link, tenant, &publication, message, *received);
+            self.publish_now(*link, tenant, &publication, message, *received, is_new);
         }
     }
 
@@ -368,6 +378,9 @@ impl<H: Host> Router<H> {
             let warning = format!("{} gets no replay of a pattern: subscribe to each topic instead", self.label(key));
             self.output.push(Output::Warning(warning.into()));
         }
+        if self.subscriber_name(key).is_none() && topics.iter().any(|(_, since)| matches!(since, Since::Missed(_))) {
+            self.output.push(Output::Warning("an anonymous component gets no replay: give it a name".into()));
+        }
         let (tenant, name) = (&peer.tenant, self.subscriber_name(key));
         let shares_store = peer.store.is_some() && peer.store == self.store;
         // A broker stands for all its components, and others among them may still subscribe durably. A link without
@@ -392,6 +405,7 @@ impl<H: Host> Router<H> {
                 tenant: Arc::clone(tenant),
                 topic: Arc::clone(topic),
                 name: name.cloned(),
+                user: self.user(key),
                 since,
                 no_creation: no_creation(topic, since),
             })
@@ -411,12 +425,11 @@ impl<H: Host> Router<H> {
     /// Ends a peer's durable subscription to a topic, if it has one.
     pub(super) fn end_durable_subscription(&mut self, peer: PeerKey, topic: &Arc<str>) {
         let name = self.subscriber_name(peer).cloned();
-        let peer = &mut self.peers[peer];
         if let Some(name) = name
-            && peer.durable.remove(topic)
+            && self.peers[peer].durable.remove(topic)
         {
-            let (tenant, topic) = (Arc::clone(&peer.tenant), Arc::clone(topic));
-            self.output.push(Output::Unsubscribed { tenant, topic, name });
+            let (tenant, topic) = (Arc::clone(&self.peers[peer].tenant), Arc::clone(topic));
+            self.output.push(Output::Unsubscribed { tenant, topic, name, user: self.user(peer) });
         }
     }
 
