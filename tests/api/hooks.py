@@ -10,11 +10,23 @@ def map_case(context, case):
     """Shortens every wait."""
     if isinstance(case.query, dict) and "wait" in case.query:
         case.query["timeout"] = WAIT_MS
+    if isinstance(case.query, dict) and "maxWaitMs" in case.query:
+        case.query["maxWaitMs"] = WAIT_MS
     if isinstance(case.body, dict):
         shorten(case.body)
         if isinstance(case.body.get("pop"), dict):
             shorten(case.body["pop"])
+        for call in objects(case.body.get("requests")):
+            shorten(call)
+        for operation in objects(case.body.get("operations")):
+            if "maxWaitMs" in operation:
+                operation["maxWaitMs"] = WAIT_MS
     return case
+
+
+def objects(value):
+    """The objects in a member that should be a list of them."""
+    return [element for element in value if isinstance(element, dict)] if isinstance(value, list) else []
 
 
 def shorten(body):
