@@ -79,7 +79,7 @@ class Comparison:
             ]
             unknown = [difference for difference, rule in zip(differences, rules) if rule is None]
             if unknown:
-                self.unknown.append((method, path, body, unknown))
+                self.unknown.append((number, method, path, body, unknown))
             self.known.update(rule for rule in rules if rule)
             if unknown or any(rule.parts for rule in rules):
                 return
@@ -92,10 +92,10 @@ class Comparison:
             count = sum(count for rule, count in self.known.items() if rule.reason == reason)
             print(f"{count or 'none':>7}  {reason}")
         kinds = set()
-        for method, path, body, differences in self.unknown:
+        for episode, method, path, body, differences in self.unknown:
             found = {(method, kind_of(path), re.sub(r"\d+", "", difference.path)) for difference in differences}
             if shows_all or not found <= kinds:
-                print(f"\n{method} {path} {json.dumps(body, ensure_ascii=False)}")
+                print(f"\nepisode {episode}: {method} {path} {json.dumps(body, ensure_ascii=False)}")
                 print(*(f"  {difference}" for difference in differences), sep="\n")
             kinds |= found
         print(f"\n{len(self.unknown):,} answers with unknown differences")
