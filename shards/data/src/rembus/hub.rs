@@ -110,6 +110,9 @@ impl Hub {
             backlogs: Rc::clone(&queues.backlogs),
         };
         let mut router = Router::new(config, host, shard.now_ms());
+        if shard.node.cluster.is_some() {
+            router.set_epoch(shard.node.boot_epoch);
+        }
         if let Some(users) = &shard.users {
             router.set_users(Rc::clone(users), shard.node.config.tenancy_header);
         }

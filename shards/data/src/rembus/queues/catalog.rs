@@ -45,7 +45,9 @@ pub(crate) struct Catalog {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Topic,
-    EphemeralQueue,
+    EphemeralQueue {
+        is_declared: bool,
+    },
     /// If both kinds of queues have the name, this one is meant.
     DurableQueue,
 }
@@ -252,15 +254,11 @@ impl Catalog {
             for topics in topics.chunks(TOPICS_AT_ONCE) {
                 let asked_ms = self.shard.now_ms();
                 let Some(ChangedPartitions { entries, .. }) = self.query(tenant, topics).await else { continue };
-                let ephemeral = self.are_ephemeral(tenant, topics).await;
-                for ((topic, found), is_ephemeral) in topics.iter().zip(entries).zip(ephemeral) {
+                let local = self.local_kinds(tenant, topics).await;
+                for ((topic, found), local) in topics.iter().zip(entries).zip(local) {
                     let name = (tenant, Arc::clone(topic));
                     let before = self.kind(&name);
-                    let kind = match (found, is_ephemeral) {
-                        (Some(_), _) => Kind::DurableQueue,
-                        (None, true) => Kind::EphemeralQueue,
-                        (None, false) => Kind::Topic,
-                    };
+                    let kind = if found.is_some() { Kind::DurableQueue } else { local };
                     self.note_at(&name, kind, asked_ms);
                     if kind == Kind::DurableQueue && before.is_some_and(|before| before != kind) {
                         new.push(name);
@@ -291,20 +289,22 @@ impl Catalog {
     }
 
     /// Which topics are ephemeral queues on this node.
-    async fn are_ephemeral(&self, tenant: TenantId, topics: &[Arc<str>]) -> Vec<bool> {
+    async fn local_kinds(&self, tenant: TenantId, topics: &[Arc<str>]) -> Vec<Kind> {
         let ask = |topic: &Arc<str>| {
             let key = QueueKey { tenant, queue: topic.to_string() };
             let owner = self.shard.home(tenant, topic);
             self.shard.ask(owner, Ask::Depth(Box::new(DepthAsk { key, group: None })))
         };
         let asked: Vec<_> = topics.iter().map(ask).collect();
-        let mut are = Vec::with_capacity(asked.len());
-        for asked in asked {
-            are.push(match asked {
-                Ok(asked) => matches!(asked.await.answer, Answer::Depth(share) if share.is_some()),
-                Err(_) => false,
-            });
+        let mut kinds = vec![Kind::Topic; asked.len()];
+        for (kind, asked) in kinds.iter_mut().zip(asked) {
+            if let Ok(asked) = asked
+                && let Answer::Depth(share) = asked.await.answer
+                && let Some(share) = *share
+            {
+                *kind = Kind::EphemeralQueue { is_declared: share.is_declared };
+            }
         }
-        are
+        kinds
     }
 }

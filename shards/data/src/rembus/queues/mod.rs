@@ -220,10 +220,21 @@ impl Rembus {
         self.shard.admit(Writer::without_quota(tenant), write, || Ok(()))
     }
 
+    /// Whether a link leads to a member of this cluster.
+    fn leads_to_member(&self, link: LinkId) -> bool {
+        let Some(epoch) = self.hub().router.borrow().epoch_of(link) else { return false };
+        let known = self.shard.mesh.members();
+        known.as_ref().is_some_and(|all| all.members.iter().chain(&all.leaving).any(|member| member.epoch == epoch))
+    }
+
     /// Delivers a publication whose topic is no durable queue.
     async fn publish(self: &Rc<Self>, kind: Kind, tenant: TenantId, submission: &Submission) {
         let is_new = self.hub().router.borrow_mut().note_submission(submission, self.shard.now_ms());
-        if is_new && kind == Kind::EphemeralQueue {
+        // Every member knows a declared queue, so one that forwards a publication has pushed it already.
+        if is_new
+            && let Kind::EphemeralQueue { is_declared } = kind
+            && !(is_declared && self.leads_to_member(submission.link))
+        {
             // It does not count for the tenant's rate: a publisher that wants no ack could not learn of that refusal.
             match self.admit(tenant, Write::Ephemeral { messages: 0, by_operator: false }) {
                 Ok(admission) => self.push(admission, tenant, submission).await,
@@ -519,7 +530,7 @@ impl Rembus {
             }
             return;
         };
-        let was_ephemeral = self.hub().queues.catalog.kind(queue) == Some(Kind::EphemeralQueue);
+        let was_ephemeral = matches!(self.hub().queues.catalog.kind(queue), Some(Kind::EphemeralQueue { .. }));
         if !is_queue && !self.make_queue(queue).await {
             return;
         }

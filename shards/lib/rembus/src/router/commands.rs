@@ -146,7 +146,7 @@ impl<H: Host> Router<H> {
     /// tables. A broker's lists do so only with `complete`; otherwise they are added.
     fn set_up(&mut self, link: LinkId, id: FrameId, members: Members<'_>) {
         let peer = self.links[&link].peer;
-        self.note_store(peer, members);
+        self.note_broker(link, members);
         let is_complete = !self.peers[peer].is_broker || members.get("complete") == Some(&[0xf5]);
         let is_allowed = |router: &Self, topic: &str| router.is_allowed(peer, topic);
         let mut outcome = Ok(());
@@ -221,7 +221,7 @@ impl<H: Host> Router<H> {
         };
         let peer = self.links[&link].peer;
         self.set_reactive_to(peer, is_reactive);
-        self.note_store(peer, members);
+        self.note_broker(link, members);
         if self.peers[peer].is_broker {
             self.prepare_all(link, frame::response(id, Status::OK, &[]), members);
         } else {
@@ -242,8 +242,13 @@ impl<H: Host> Router<H> {
         self.prepare(link, &topics, response, None);
     }
 
-    /// Notes which database a broker uses, if it says so.
-    fn note_store(&mut self, peer: PeerKey, members: Members<'_>) {
+    /// Notes which database a broker uses, and its epoch, if it says so.
+    fn note_broker(&mut self, link: LinkId, members: Members<'_>) {
+        let Some(open) = self.links.get_mut(&link) else { return };
+        let peer = open.peer;
+        if let Some(epoch) = members.text("epoch").filter(|_| self.peers[peer].is_broker) {
+            open.epoch = epoch.parse().ok();
+        }
         if let Some(store) =
             members.text("store").filter(|store| self.peers[peer].is_broker && store.len() <= NAME_BYTES_MAX)
         {

@@ -334,10 +334,16 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Sends a command with lists of topics, or closes the link if there is no memory for it.
+    /// Sends a command with lists of topics and our epoch, or closes the link if there is no memory for it.
     fn send_command(&mut self, link: LinkId, id: FrameId, members: &[(&str, &[u8])]) {
+        let (mut item, mut members) = (Vec::new(), members.to_vec());
+        if let Some(epoch) = self.epoch {
+            // As text, since brokers that write JSON know numbers up to 2^53 only.
+            append_text(&epoch.to_string(), &mut item);
+            members.push(("epoch", item.as_slice()));
+        }
         let bytes = members.iter().map(|(_, item)| item.len()).sum();
-        match self.make_message(bytes, || frame::command(id, "__config__", members)) {
+        match self.make_message(bytes, || frame::command(id, "__config__", &members)) {
             Some(command) => self.send(link, command),
             None => self.close(link, close_code::NO_MEMORY, NO_MEMORY),
         }

@@ -316,6 +316,8 @@ pub struct Router<H> {
     authority: Option<Authority>,
     /// The id of the database that this broker uses.
     store: Option<Box<str>>,
+    /// The boot epoch by which this broker's cluster knows it.
+    epoch: Option<u64>,
     /// The tables that administrators have saved, by tenant.
     saved: HashMap<Arc<str>, Vec<u8>>,
     flooded_to: Recent<FrameId, FloodedLinks>,
@@ -360,6 +362,8 @@ struct Link {
     rival: Option<LinkId>,
     /// How many of its subscriptions are being prepared.
     preparing: usize,
+    /// The boot epoch of the broker at the other end, if that is in a cluster.
+    epoch: Option<u64>,
     /// Whether calls avoid it, because its broker does not answer.
     is_silent: bool,
 }
@@ -450,6 +454,7 @@ impl<H: Host> Router<H> {
             access: Access::default(),
             authority: None,
             store: None,
+            epoch: None,
             saved: HashMap::new(),
             flooded_to: Recent::new(REMEMBERED_MS, REMEMBERED_MAX),
             seen: Recent::new(REMEMBERED_MS, REMEMBERED_MAX),

@@ -175,6 +175,17 @@ impl<H: Host> Router<H> {
         self.store = Some(store.into());
     }
 
+    /// Sets the boot epoch by which this broker's cluster knows it. Linked brokers learn it at the login.
+    pub fn set_epoch(&mut self, epoch: u64) {
+        self.epoch = Some(epoch);
+    }
+
+    /// The boot epoch of the broker at the other end of a link, if it has sent one.
+    #[must_use]
+    pub fn epoch_of(&self, link: LinkId) -> Option<u64> {
+        self.links.get(&link)?.epoch
+    }
+
     /// Reports that a publication was stored. Its publisher gets the ack.
     pub fn stored(&mut self, submission: &Submission) {
         if let Ok(Frame::Publication(Publication { id: Some(id), flags, .. })) = Frame::read_again(&submission.message)
