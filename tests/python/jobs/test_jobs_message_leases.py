@@ -218,13 +218,16 @@ def test_retention_of_completed_messages_stops_at_the_oldest_unfinished_one(para
     parallel.seconds_until_retry(b)
 
 
-@pytest.mark.parametrize("first", [[], ["first"]])
-def test_retention_of_completed_messages_waits_for_pops_without_a_group_in_a_new_partition(parallel, first):
+@pytest.mark.parametrize(("first", "was_deleted"), [([], False), ([], True), (["first"], False)])
+def test_retention_of_completed_messages_waits_for_pops_without_a_group_in_a_new_partition(parallel, first, was_deleted):
     jobs = parallel.of(f"{parallel.queue}-groupless")
 
     def stored():
         return jobs.ok("GET", f"resources/queues/{jobs.queue}")["totals"]["total"]
 
+    if was_deleted:
+        jobs.pop(None)
+        jobs.ok("DELETE", f"consumer-groups/__QUEUE_MODE__/queues/{jobs.queue}")
     for name in first:
         jobs.push(name)
     assert names(jobs.pop(None, autoAck="true")) == first

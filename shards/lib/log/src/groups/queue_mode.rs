@@ -1,6 +1,4 @@
 //! Tells the store which queues are popped without a group, because metrics and retention only count queue mode there.
-//!
-//! A pop that gets messages leaves a cursor, which says enough. This is for consumers that have only seen an empty queue.
 //! No pop waits for it.
 
 use std::mem;
@@ -11,19 +9,15 @@ use queen_model::{
     store::{Admin, Work},
 };
 
-use super::group::CursorState;
 use crate::{Log, ops::jobs::Job, rows::table::GroupSlot};
 
 impl<T: Copy> Log<T> {
-    /// Notes the groups of a pop that has found nothing, once for each.
+    /// Notes the groups of a pop, once for each.
     pub(crate) fn note_queue_mode(&mut self, groups: &[GroupSlot]) {
         let mut queues = Vec::new();
         for &group in groups {
             let group = &mut self.groups[group];
-            if !mem::replace(&mut group.is_noted, true)
-                && &*group.name == QUEUE_MODE
-                && !group.cursors.values().any(|cursor| matches!(cursor.state, CursorState::Row(_)))
-            {
+            if !mem::replace(&mut group.is_noted, true) && &*group.name == QUEUE_MODE {
                 queues.push(self.cache[group.queue].row.id);
             }
         }

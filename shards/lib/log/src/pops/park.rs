@@ -43,7 +43,6 @@ impl<T: Copy> Log<T> {
         pop: &mut PopOp,
         one: Option<(GroupSlot, PartitionSlot)>,
     ) -> StepResult {
-        self.note_queue_mode(&pop.groups);
         let may_park = pop.request.wait_ms > 0 && pop.first_read != FirstRead::Late;
         // A pop of one partition has waited for its cursor already.
         let moving = self.moving.find(&pop.groups).filter(|_| one.is_none());

@@ -161,6 +161,7 @@ impl<T: Copy> Log<T> {
             Targets::One(group, partition) => Some((group, partition)),
             Targets::Groups => None,
         };
+        self.note_queue_mode(&pop.groups);
         let mut claims = Vec::new();
         // The newest message may have been written by another broker.
         if (self.conflates_any(&pop.groups) || !pop.registered.is_empty())

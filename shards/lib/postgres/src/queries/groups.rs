@@ -128,14 +128,16 @@ macro_rules! noted_us {
 pub(crate) use noted_us;
 
 /// Notes the queues in `changed` on which the group `$2` was changed, and returns them with the registration `$group`. A
-/// later change always has a later time.
+/// later change always has a later time. A queue without changed rows counts only if `$forced` holds.
 macro_rules! noted {
-    ($group:expr) => {
+    ($group:expr $(, $forced:literal)?) => {
         concat!(
             "noted AS (
                 INSERT INTO queen.group_change AS k (queue_id, group_name, changed_us)
                 SELECT c.queue_id, $2, (extract(epoch FROM clock_timestamp()) * 1000000)::int8
-                FROM changed c WHERE c.cursors + c.registrations > 0 ORDER BY c.queue_id
+                FROM changed c WHERE c.cursors + c.registrations > 0",
+            $(" OR ", $forced,)?
+            " ORDER BY c.queue_id
                 ON CONFLICT (queue_id, group_name) DO UPDATE
                 SET changed_us = greatest(excluded.changed_us, k.changed_us + 1)
                 RETURNING k.queue_id, k.changed_us
@@ -148,7 +150,9 @@ macro_rules! noted {
             queue_by_id!("c.queue_id"),
             " q LEFT JOIN LATERAL ",
             $group,
-            " WHERE c.cursors + c.registrations > 0 ORDER BY q.id"
+            " WHERE c.cursors + c.registrations > 0",
+            $(" OR ", $forced,)?
+            " ORDER BY q.id"
         )
     };
 }
@@ -229,7 +233,7 @@ const SEEK: Sql = Sql {
         Type::INT8_ARRAY,
     ],
 };
-/// Parameters: 1 queues, 2 group, 3 whether to delete the registrations too.
+/// Parameters: 1 queues, 2 group, 3 whether to delete the registrations too, 4 whether it is a change even without rows.
 const DELETE: Sql = Sql {
     text: concat!(
         "WITH held AS MATERIALIZED (
@@ -246,12 +250,13 @@ const DELETE: Sql = Sql {
         ), changed AS MATERIALIZED (
             SELECT d.queue_id, sum(d.cursors)::int8 AS cursors, sum(d.registrations)::int8 AS registrations FROM (
                 SELECT queue_id, 1 AS cursors, 0 AS registrations FROM held
-                UNION ALL SELECT queue_id, 0, 1 FROM forgotten) d
+                UNION ALL SELECT queue_id, 0, 1 FROM forgotten
+                UNION ALL SELECT unnest($1), 0, 0 WHERE $4) d
             GROUP BY d.queue_id
         ), ",
-        noted!(concat!(group_by_name!("q.id", "$2"), " g ON NOT $3"))
+        noted!(concat!(group_by_name!("q.id", "$2"), " g ON NOT $3"), "$4")
     ),
-    types: &[Type::UUID_ARRAY, Type::TEXT, Type::BOOL],
+    types: &[Type::UUID_ARRAY, Type::TEXT, Type::BOOL, Type::BOOL],
 };
 /// Parameters: 1 queues, 2 group, 3 time.
 const START_FROM: Sql = Sql {
@@ -381,15 +386,13 @@ impl Run<ChangeCursors<'_>> for Session {
                 seek(self, *queue, (*tenant, group), partition.as_deref(), *to).await?
             }
             GroupAction::Delete { registration } => {
-                let deletion: [&(dyn ToSql + Sync); 3] = [&queues, &&**group, registration];
-                let rows =
-                    staged_offsets::forget_group_with(self, (*tenant, group), (&queues, None), (&DELETE, &deletion))
-                        .await?;
-                // After the cursors are gone, or retention could note the queue again.
-                if &**group == QUEUE_MODE {
+                let is_queue_mode = &**group == QUEUE_MODE;
+                // Before the brokers hear of the deletion, which makes them note their next pop.
+                if is_queue_mode {
                     super::queue_mode::set(self, &queues, false).await?;
                 }
-                rows
+                let deletion: [&(dyn ToSql + Sync); 4] = [&queues, &&**group, registration, &is_queue_mode];
+                staged_offsets::forget_group_with(self, (*tenant, group), (&queues, None), (&DELETE, &deletion)).await?
             }
             GroupAction::StartFrom(from_us, _) => self.query(&START_FROM, &[&queues, &&**group, from_us]).await?,
         };

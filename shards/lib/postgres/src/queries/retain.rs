@@ -13,7 +13,6 @@ use tokio_postgres::{Row, types::Type};
 
 use super::{
     lookup::{has_no_cursor, offset_at_time, queue_by_id, segments_from},
-    queue_mode,
     values::{Id, count, get, id, partition_from},
 };
 use crate::connection::session::{QueryError, Session, Sql};
@@ -35,7 +34,7 @@ macro_rules! stable {
 /// Finds the new starts of the first `$3` partitions behind the number `$2`: the first segment that is neither `$4` old,
 /// nor `$5` old and consumed by every group. A group without a cursor has consumed all messages older than its start, and
 /// one that has consumed all messages has consumed the markers and aborted records behind them. It passes at most `$3`
-/// segments of each, and tells if it has stopped there. `$8` is the name of queue mode if the queue is popped that way.
+/// segments of each, and tells if it has stopped there. `$8` is the name of queue mode.
 ///
 /// If groups have keys in the queue, `$6` has the lowest offset of those or null for each partition, as JSON, and `$7` the
 /// partitions with the groups whose rows do not count. A partition that is newer than these keeps everything.
@@ -62,7 +61,9 @@ const EXPIRED: Sql = Sql {
                     SELECT FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name = g.group_name OFFSET 0)
                     AND p.id::text || g.group_name NOT IN (SELECT unnest($7))
                 UNION ALL
-                SELECT 0 WHERE $8 IS NOT NULL AND ",
+                SELECT 0 WHERE $5 IS NOT NULL AND (SELECT q.has_queue_mode FROM ",
+        queue_by_id!("$1"),
+        " q) AND ",
         has_no_cursor!("p.id", "$8"),
         ") d) consumed
         LEFT JOIN LATERAL (
@@ -143,9 +144,8 @@ pub(crate) async fn retain(session: &Session, step: &Retain) -> Result<AdminOutc
     let replaced: Vec<_> =
         holds.iter().flat_map(|(id, hold)| hold.instead_of.iter().map(move |group| format!("{id}{group}"))).collect();
     let Retain { queue, age_us, consumed_age_us, .. } = step;
-    let groupless = (consumed_age_us.is_some() && queue_mode::detect(session, step).await?).then_some(QUEUE_MODE);
     let rows = session
-        .query(&EXPIRED, &[&Id(*queue), &after, &limit, age_us, consumed_age_us, &offsets, &replaced, &groupless])
+        .query(&EXPIRED, &[&Id(*queue), &after, &limit, age_us, consumed_age_us, &offsets, &replaced, &QUEUE_MODE])
         .await?;
     let mut resume_after = rows.get(step.limit as usize - 1).map(|last| count(last, 3)).transpose()?;
     for row in rows.iter().rev() {

@@ -212,7 +212,9 @@ impl Run<ChangeCursors<'_>> for File<'_> {
             let (cursors, registrations) = change_on(connection, queue, group, action, now_us)?;
             changed.cursors += cursors;
             changed.registrations += registrations;
-            if cursors > 0 || registrations > 0 {
+            // The log has to note the next pop again, even if queue mode had no cursor.
+            let ends_queue_mode = matches!(action, GroupAction::Delete { .. }) && &**group == QUEUE_MODE;
+            if cursors > 0 || registrations > 0 || ends_queue_mode {
                 let row = registration(connection, queue, group)?;
                 let group = Arc::clone(group);
                 changed.groups.push(ChangedGroup { queue, queue_name, group, changed_us: now_us, row });

@@ -86,7 +86,7 @@ pub(crate) fn retain(
         age_us.is_some_and(|age_us| segment.stamp_us <= now_us.saturating_sub(age_us))
     };
     let mut holds = at_once(positions::holds(&File { connection, now_us }, step))?;
-    let has_queue_mode = step.consumed_age_us.is_some() && queue_mode::detect(connection, step)?;
+    let has_queue_mode = step.consumed_age_us.is_some() && queue_mode::is_used(connection, step.queue)?;
     // All writes wait for the step, so its partitions share the limit.
     let mut segments_left = step.limit;
     for partition in &page {
