@@ -193,7 +193,7 @@ impl Client {
 
 impl Pending {
     fn check(&mut self, shard: &Shard) {
-        let generation = shard.users.as_ref().map_or(0, |users| users.generation());
+        let generation = shard.users_generation();
         if std::mem::replace(&mut self.generation, generation) != generation {
             self.verdict = match &self.called {
                 Some(queue) => self.guard.check_call_again(queue).map(|()| true),

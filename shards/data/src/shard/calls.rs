@@ -99,7 +99,7 @@ impl OpenCalls {
     pub(crate) fn new(shard: &Shard) -> Self {
         let mut memory = shard.requests.reservation();
         memory.set_ephemeral(true);
-        Self { by_id: HashMap::new(), generation: users_generation(shard), ended: Rc::default(), memory }
+        Self { by_id: HashMap::new(), generation: shard.users_generation(), ended: Rc::default(), memory }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -167,12 +167,12 @@ impl OpenCalls {
 
     /// Whether the users or their rules have changed since the calls were checked.
     pub(crate) fn needs_check(&self, shard: &Shard) -> bool {
-        self.generation != users_generation(shard)
+        self.generation != shard.users_generation()
     }
 
     /// Ends the calls whose queue `check` refuses, and drops the replies that they have got.
     pub(crate) async fn check_again(&mut self, shard: &Shard, check: impl Fn(&str) -> Result<(), ApiError>) {
-        self.generation = users_generation(shard);
+        self.generation = shard.users_generation();
         for id in Vec::from_iter(self.by_id.keys().copied()) {
             if let Some(Err(refusal)) = self.by_id[&id].queue.as_deref().map(&check) {
                 // This lists the call as ended, unless it is listed already.
@@ -226,10 +226,6 @@ impl OpenCalls {
         }
         results
     }
-}
-
-fn users_generation(shard: &Shard) -> u64 {
-    shard.users.as_ref().map_or(0, |users| users.generation())
 }
 
 fn memory_bytes(calls: usize) -> usize {

@@ -196,6 +196,11 @@ impl Shard {
         self.clock.now_ms()
     }
 
+    /// Changes whenever a user or a rule does.
+    pub(crate) fn users_generation(&self) -> u64 {
+        self.users.as_ref().map_or(0, |users| users.generation())
+    }
+
     /// The time on the engine's clock, which stands still while ephemeral queues are disabled.
     pub(crate) fn engine_now_ms(&self) -> Millis {
         self.clock.engine_millis(Instant::now())

@@ -244,7 +244,7 @@ const IF_QUEUE_ID: Field = field("ifQueueId", Text, "The id that the queue must 
 const IF_QUEUE_IDS: Field = field(
     "ifQueueIds",
     Object(&[]),
-    "Up to 1,024 names of queues, each with the id that it must have. With another id, a queue counts as missing. It is never created.",
+    "Up to 1,024 names of queues, each with the id that it must have. With another id, a queue counts as missing. It is never created. A transaction checks only the queues that it pushes to.",
 );
 const KAFKA_TIMESTAMP: Field = field(
     "kafkaTimestamp",
@@ -562,8 +562,8 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
             field(
                 "maxSize",
                 Integer(0),
-                "With `QUEEN_JOB_OPTIONS`: a push beyond this many pending messages gets 429, unless none are \
-                 pending. 0, the default, is no limit.",
+                "With `QUEEN_JOB_OPTIONS`: a push gets 429 if more than this many messages would be pending. \
+                 While none are pending, a push of any size is accepted. 0, the default, is no limit.",
             ),
             field(
                 "priority",

@@ -340,7 +340,7 @@ routes! {
         => subscribe_consumer_group(call), role ReadWrite, audit Line, quota No, rights [Group(Read), Clearance]
         as "Read on the group; it skips the queues without Read",
         answer Json(&groups::SUBSCRIBED), 200 r#"{"success":true,"consumerGroup":"billing","newTimestamp":"2026-11-30T05:00:00Z","rowsUpdated":1}"#;
-    /// Stores what a consumer reports about a message. It is kept for 7 days.
+    /// Stores what a consumer reports about a message. A tenant's newest 100,000 traces are kept, for 7 days.
     RecordTrace "trace" Durable Post ["/api/v1/traces"], body TRACE,
         => record_trace(call), role ReadWrite, audit No, quota No, rights [Partition(Write)],
         answer Json(&messages::TRACE_RECORDED), 201 r#"{"success":true,"traceId":"01a22c71-883a-7e60-b423-f19a512e55f3"}"#;
@@ -372,7 +372,7 @@ routes! {
     /// Says whether the store is reachable, and counts what is in this broker's spool.
     BufferStatus "buffer_status" Durable Read ["/api/v1/status/buffers"],
         => buffer_status(call, out), role Read, audit No, quota No, rights [Clearance]
-        as "none, but it leaves out the counts without Describe on all queues",
+        as "none, but the counts are 0 without Describe on all queues",
         answer Json(&status::BUFFERS), 200 r#"{"pending":0,"failed":0,"dbHealthy":true,"worker":0}"#;
     /// Changes nothing: it exists only for compatibility.
     RefreshStats "stats_refresh" Durable Post ["/api/v1/stats/refresh"],
