@@ -1,5 +1,11 @@
 //! Bounded runs of the fuzz targets: seeds, changed by a generator that is the same in every run.
 
+use std::{
+    env, fs,
+    path::Path,
+    sync::atomic::{AtomicUsize, Ordering},
+};
+
 use queen_testing::{Random, short_or_long};
 
 /// One of the seeds with up to six changes: changed bytes, inserted words of the format, and copied pieces of itself
@@ -35,9 +41,18 @@ fn run(target: fn(&[u8]), seeds: &[&[u8]], words: &[&[u8]]) {
     run_cases(short_or_long(2_000, 100_000), target, seeds, words);
 }
 
+/// Writes a seed into the directory `QUEEN_FUZZ_SEEDS`, from which `./test --full fuzz` starts libFuzzer.
+fn export(seed: &[u8]) {
+    static COUNT: AtomicUsize = AtomicUsize::new(0);
+    if let Some(directory) = env::var_os("QUEEN_FUZZ_SEEDS") {
+        fs::write(Path::new(&directory).join(COUNT.fetch_add(1, Ordering::Relaxed).to_string()), seed).unwrap();
+    }
+}
+
 fn run_cases(cases: u64, target: fn(&[u8]), seeds: &[&[u8]], words: &[&[u8]]) {
     for seed in seeds {
         target(seed);
+        export(seed);
     }
     for seed in 0..cases {
         let bytes = mutated(&mut Random::new(seed), seeds, words);
@@ -752,6 +767,19 @@ fn a_rembus_router_sends_only_frames_whatever_it_gets() {
 fn the_features_to_turn_on_or_off_are_those_that_serde_json_reads() {
     let seeds: [&[u8]; 2] = [br#"{"enable":["kafka-transactions"]}"#, br#" { "disable" : [ "\u0061" , "b" ] } "#];
     run(queen_fuzz::features_body, &seeds, &[JSON_WORDS, &[&b"\"enable\":[],"[..], b"\"c\","]].concat());
+}
+
+#[test]
+fn small_bodies_that_are_accepted_are_json() {
+    let seeds: [&[u8]; 6] = [
+        br#"{"queue":"q","group":"g","acks":[{"id":"e:1:Default:1","status":"failed"}]}"#,
+        br#"{"queue":"q","options":{"maxLength":5,"policy":"dropOldest","windowBuffer":{"ms":1,"count":2}}}"#,
+        br#"{"enabled":true,"maxBytes":1,"maxQueues":2}"#,
+        br#"{"timestamp":"2026-01-01T00:00:00Z","subscriptionTimestamp":"2026-01-01T01:00:00+01:00"}"#,
+        br#"{"offset":7}"#,
+        br#"{"transactionId":"t","partitionId":"00000000-0000-7000-8000-000000000000","traceNames":["a"],"data":{}}"#,
+    ];
+    run(queen_fuzz::small_bodies, &seeds, JSON_WORDS);
 }
 
 #[test]

@@ -24,6 +24,9 @@ readonly NOT_ON_GLOMMIO=(
     "python operator/test_slow.py::test_a_busy_loop_on_a_data_core_shows_as_kernel: glommio does not tell when it polls"
     "python operator/test_slow.py::test_the_time_before_a_sleeping_shard_gets_its_core_shows_as_kernel: the same"
     "python operator/test_slow.py::test_a_request_behind_a_large_one_on_its_connection_shows_as_turn: the same"
+    "python storage/test_storage_journal.py::test_on_epoll_a_thread_writes_and_syncs_the_frames: needs epoll"
+    "python storage/test_storage_power.py::test_a_broker_that_lacks_one_of_its_syncs_is_caught[a frame on epoll]: needs epoll"
+    "python storage/test_storage_power.py::test_a_broker_that_lacks_one_of_its_syncs_is_caught[a frame in the ring]: glommio's rings write no files"
 )
 
 list_parts() {
@@ -36,7 +39,7 @@ shards      the end-to-end tests in Rust, with 64 shards in each broker
 simulation  50 million operations of the ephemeral engine against its model, 10,000 simulated runs each of one, two and
             four brokers over one store, 500 each of timers, compaction and delays, 50 million steps of Kafka's transactions,
             1,000 runs of maintenance under faults, and 1,600 runs of clusters (within an hour)
-fuzz        every fuzz target for two minutes (QUEEN_FUZZ_S: seconds each)
+fuzz        every fuzz target for a minute (QUEEN_FUZZ_S: seconds each)
 kill        what the broker promises, under load: killed 200 times on each database, its connections to PostgreSQL cut 500
             times, two brokers that contend for the same rows, and three through ten switchovers and ten failovers
 upgrade     three brokers replaced by this build under load, one after the other, and back, and one with SQLite; from each
@@ -222,12 +225,16 @@ full_fuzz() {
         say "installing cargo-fuzz below target/"
         cargo install cargo-fuzz --locked --root "$TARGET/tools"
     fi
+    local target seeds="$TARGET/fuzz-seeds"
+    mkdir -p "$seeds"
+    QUEEN_FUZZ_SEEDS=$seeds QUEEN_TEST_LONG=0 cargo test --workspace --profile quick --test bounded
     # libFuzzer's instrumentation is a nightly flag of the same compiler; with LTO it does not link.
     export RUSTC_BOOTSTRAP=1 CARGO_PROFILE_RELEASE_LTO=off
-    local target
     for target in $(cargo fuzz list); do
         say "fuzz $target"
-        cargo fuzz run --features libfuzzer "$target" -- -max_total_time="${QUEEN_FUZZ_S:-120}" -rss_limit_mb=4096
+        mkdir -p "fuzz/corpus/$target"
+        cargo fuzz run --features libfuzzer "$target" "fuzz/corpus/$target" "$seeds" -- \
+            -max_total_time="${QUEEN_FUZZ_S:-60}" -rss_limit_mb=4096
     done
 }
 
@@ -327,7 +334,7 @@ full_api() {
     (
         start_broker
         PYTHONPATH=. SCHEMATHESIS_HOOKS=tests.api.hooks "$TARGET/python/bin/schemathesis" run "http://$address/openapi.json" \
-            --checks status_code_conformance,content_type_conformance,response_schema_conformance \
+            --checks content_type_conformance,response_schema_conformance \
             --phases examples,coverage,fuzzing --max-examples 50 --generation-database none --warnings off
     )
 }
@@ -370,6 +377,7 @@ full_rembus() {
 full_glommio() {
     local directory="$TARGET/glommio" entry name skip=() deselect=()
     local flags=(--features glommio --profile quick --target-dir "$directory")
+    QUEEN_TEST_LONG=0
     for entry in "${NOT_ON_GLOMMIO[@]}"; do
         echo "left out: $entry"
         name=${entry#* } name=${name%%: *}

@@ -100,6 +100,8 @@ long syscall(long number, ...) {
     va_end(rest);
     if (!real) real = dlsym(RTLD_NEXT, "syscall");
     struct io_uring_params *layout = number == SYS_io_uring_setup ? (void *)with[1] : NULL;
+    /* Only our own runtime sets this flag. glommio's rings carry no writes to files, and it has no epoll. */
+    if (layout && !(layout->flags & IORING_SETUP_CLAMP)) layout = NULL;
     if (layout && !(layout->flags & DEFER_TASKRUN)) return errno = ENOSYS, -1;
     int is_entered = number == SYS_io_uring_enter && ring.queues && ring.fd == (int)with[0];
     if (is_entered) take_writes();
