@@ -177,4 +177,6 @@ def is_filtered(name, operation, answer):
         return answer["code"] == "forbidden"
     if name == "exchange":
         return [part["code"] for part in (*answer["pushes"], answer["popError"])] == ["forbidden"] * 2
+    if name == "buffer_status":
+        return answer["pending"] == answer["failed"] == 0
     return "leaves out" in operation.get("x-queen-rights", "") and HIDDEN not in json.dumps(answer)
