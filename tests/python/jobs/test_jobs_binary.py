@@ -281,12 +281,19 @@ def test_a_small_body_that_unpacks_to_much_is_served_in_slices_and_in_its_turn(s
 def test_unpacked_bodies_stay_within_the_budget_for_requests(start):
     node = start(QUEEN_HTTP_MAX_BUFFERED_BYTES=str(16 * MIB), QUEEN_MAX_BODY_BYTES=str(8 * MIB))
     assert send(node, "push", digits(8 * MIB)).refusal == TOO_LARGE
-    with connect(node) as one, connect(node) as other:
-        for stalled in (one, other):
-            stalled.request("POST", "/api/v1/push", b" " * 6 * MIB, {"content-length": str(7 * MIB)})
-        refused = eventually("a full budget", lambda: (answer := send(node, "push", digits(7 * MIB))).status != 201 and answer)
-        assert refused.refusal == (503, "overloaded") and "QUEEN_HTTP_MAX_BUFFERED_BYTES" in refused.json["error"]
-        assert send(node, "push", digits(10)).status == 201
+
+    def refusal_beside_stalled_bodies():
+        with connect(node) as one, connect(node) as other:
+            for stalled in (one, other):
+                stalled.request("POST", "/api/v1/push", b" " * 6 * MIB, {"content-length": str(7 * MIB)})
+            answers = (send(node, "push", digits(7 * MIB)) for _ in range(5))
+            refused = next((answer for answer in answers if answer.status != 201), None)
+            assert send(node, "push", digits(10)).status == 201
+            return refused
+
+    # A push may have the room while a stalled body arrives. That body is refused then, so each try sends new ones.
+    refused = eventually("a full budget", refusal_beside_stalled_bodies)
+    assert refused.refusal == (503, "overloaded") and "QUEEN_HTTP_MAX_BUFFERED_BYTES" in refused.json["error"]
     eventually("room", lambda: send(node, "push", digits(7 * MIB)).status == 201)
 
 
