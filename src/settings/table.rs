@@ -278,7 +278,7 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_DATA_SHARDS",
         Unset::Derived("one for each of those cores, as far as the memory allows"),
         Kind::OptionalInteger { min: 1, max: 1024, field: field!(cores.shards) },
-        "The number of data shards. More shards than cores are only useful in tests.",
+        "The number of data shards. Having more shards than cores is only useful in tests.",
     ),
     setting(
         "QUEEN_MESH_CPU",
@@ -294,7 +294,7 @@ pub(super) const TABLE: &[Setting] = &[
     ),
     setting(
         "QUEEN_SPIN_US",
-        Unset::Derived("50, and up to 1000 under steady load; 0 below four cores, or under a CPU quota"),
+        Unset::Derived("50, and up to 1000 under steady load; 0 below four cores, under a CPU quota, or on shared cores"),
         Kind::OptionalInteger { min: 0, max: 10_000, field: field!(cores.spin_us) },
         "How long an idle shard polls before it sleeps, which costs CPU time and reduces latency. Setting it turns \
          the automatic adjustment off.",
@@ -457,13 +457,13 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_SPOOL_ON_MAINTENANCE",
         Unset::Value("true"),
         Kind::Boolean(field!(spool.on_maintenance)),
-        "Whether HTTP pushes are spooled during push maintenance. Otherwise they get 503 `maintenance`.",
+        "Whether durable HTTP pushes are spooled during push maintenance. Otherwise they get 503 `maintenance`.",
     ),
     setting(
         "QUEEN_SPOOL_ON_OUTAGE",
         Unset::Value("false"),
         Kind::Boolean(field!(spool.on_outage)),
-        "Whether HTTP pushes are spooled while PostgreSQL is unavailable. Otherwise they get 503 `store_unavailable`, \
+        "Whether durable HTTP pushes are spooled while PostgreSQL is unavailable. Otherwise they get 503 `store_unavailable`, \
          and clients try another broker.",
     ),
     setting(
@@ -527,7 +527,7 @@ pub(super) const TABLE: &[Setting] = &[
         "s",
         1..=315_360_000,
         tier.after_s,
-        "The age from which bodies move to the bucket. It may take twice as long, and small ones never move."
+        "The age from which bodies move to the bucket. It may take twice as long, and very small ones may stay in the database."
     ),
     setting(
         "QUEEN_TIER_LOCAL_BYTES",
@@ -574,7 +574,7 @@ pub(super) const TABLE: &[Setting] = &[
         "DEFAULT_SUBSCRIPTION_MODE",
         Unset::Value("new"),
         Kind::Subscription(field!(storage.subscription_mode)),
-        "Where a durable queue's new consumer group starts if its first pop does not say: `all` is at the oldest message, `new` skips what is there already. The published clients expect `new`.",
+        "Where a new named consumer group of a durable queue starts if its first pop does not say: `all` is at the oldest message, `new` skips what is there already. The published clients expect `new`.",
     ),
     setting(
         "QUEEN_JOB_OPTIONS",
@@ -739,7 +739,7 @@ pub(super) const TABLE: &[Setting] = &[
         "queues",
         1..=1_000_000_000,
         ephemeral.max_queues,
-        "The maximum number of ephemeral queues on this broker; beyond that, 429 `queue_limit`."
+        "The maximum number of ephemeral queues on this broker; beyond that, 429 `queue_limit`. Idle undeclared queues may be removed early to make room."
     ),
     integer!(
         "QUEEN_EPHEMERAL_MAX_PARTITIONS_PER_QUEUE",
@@ -747,7 +747,7 @@ pub(super) const TABLE: &[Setting] = &[
         "partitions",
         1..=100_000_000,
         ephemeral.max_partitions_per_queue,
-        "The maximum number of partitions of one ephemeral queue on this broker; beyond that, 429 `partition_limit`."
+        "The maximum number of partitions of one ephemeral queue on this broker, or on each shard if it is `sharded`; beyond that, 429 `partition_limit`."
     ),
     integer!(
         "QUEEN_EPHEMERAL_MAX_GROUPS_PER_QUEUE",
@@ -763,7 +763,7 @@ pub(super) const TABLE: &[Setting] = &[
         "pops",
         1..=1_000_000_000,
         ephemeral.max_parked,
-        "The maximum number of pops, acquires and requests that wait on this broker, durable ones included; beyond \
+        "The maximum number of HTTP pops, fetches, acquires and requests that wait on this broker, durable ones included; beyond \
          that, 429 `parked_limit`."
     ),
     integer!(
@@ -773,7 +773,7 @@ pub(super) const TABLE: &[Setting] = &[
         0..=1_000_000_000,
         ephemeral.rate,
         "How many ephemeral messages a tenant may push per second through this broker; beyond that, 429 \
-         `rate_limited`. 0 is no limit."
+         `rate_limited`. 0 is no limit. A rate in the tenant's grant replaces this and the burst."
     ),
     setting(
         "QUEEN_EPHEMERAL_BURST",
@@ -787,7 +787,7 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_EPHEMERAL_REQUIRE_GRANT",
         Unset::Derived("the same as QUEEN_TENANCY_HEADER"),
         Kind::OptionalBoolean(field!(ephemeral.require_grant)),
-        "Whether a tenant needs a grant to use ephemeral queues; without one it gets 403 `feature_gated`. The default tenant needs none.",
+        "Whether a tenant needs a grant to use ephemeral queues; without one it gets 403 `feature_gated`. The default tenant and operators need none.",
     ),
     setting(
         "QUEEN_MESH_PEERS",
@@ -921,7 +921,7 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_REMBUS_AUTHENTICATED",
         Unset::Derived("true with JWT_ENABLED or QUEEN_USERS"),
         Kind::OptionalBoolean(field!(rembus.authenticated)),
-        "Whether a Rembus component has to prove its name with a key before it is served.",
+        "Whether a Rembus component without a token has to prove its name with a key before it is served.",
     ),
     setting(
         "QUEEN_REMBUS_LOOPBACK_OPEN",
@@ -973,7 +973,7 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_KAFKA_AUTO_CREATE_TOPICS",
         Unset::Value("true"),
         Kind::Boolean(field!(kafka.auto_creates_topics)),
-        "Whether a Kafka client that may write creates a topic by asking for it.",
+        "Whether asking for a missing topic creates it, if the Kafka client may create topics.",
     ),
     integer!(
         "QUEEN_KAFKA_MAX_CONNECTIONS",
@@ -1046,7 +1046,7 @@ pub(super) const TABLE: &[Setting] = &[
         "ms",
         1..=3_600_000,
         kafka.session_min_ms,
-        "The shortest `session.timeout.ms` that a member may ask for."
+        "The shortest `session.timeout.ms` that a member of a classic group may ask for."
     ),
     integer!(
         "QUEEN_KAFKA_GROUP_MAX_SESSION_TIMEOUT_MS",
@@ -1054,7 +1054,7 @@ pub(super) const TABLE: &[Setting] = &[
         "ms",
         1..=3_600_000,
         kafka.session_max_ms,
-        "The longest `session.timeout.ms` that a member may ask for."
+        "The longest `session.timeout.ms` that such a member may ask for."
     ),
     integer!(
         "QUEEN_KAFKA_GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS",
@@ -1083,7 +1083,7 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_KAFKA_OFFSETS_RETENTION_MINUTES",
         Unset::Derived("for ever"),
         Kind::OptionalInteger { min: 1, max: 52_560_000, field: field!(kafka.offsets_retention_minutes) },
-        "How long the offsets of a Kafka group are kept after its last member and its last commit.",
+        "How long the offsets of a Kafka group are kept after its last member and its last commit. A group whose offsets were last moved over HTTP is kept.",
     )
     .with_unit("minutes"),
     integer!(

@@ -63,7 +63,8 @@ fn metrics_markdown() -> String {
     let mut text = String::from(
         "# Metrics\n\n\
          `/metrics/prometheus` serves these in the Prometheus text format. Some appear only if their feature, such as \
-         TLS, is on.\n\n| metric | type | meaning |\n|---|---|---|\n",
+         TLS, is on. Values that are counted at intervals may be missing from the first scrape.\n\n| metric | type | \
+         meaning |\n|---|---|---|\n",
     );
     let mut help = None;
     for line in page.text().lines() {

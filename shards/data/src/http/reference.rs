@@ -353,7 +353,8 @@ fn index_page() -> String {
          trailing slash makes another path.\n\
          - A GET route also accepts HEAD, except for the pops.\n\
          - The response header `x-queen-ignored` names unknown members and parameters, and queue options that have no \
-         effect. On a GET, it names an unknown parameter only if that looks like a misspelling.\n\
+         effect. On a GET, it names an unknown parameter only if that looks like a misspelling. Some routes, such as \
+         those for users and quotas, refuse unknown members with 400.\n\
          - An error has a body with `error` for people and `code` for programs. [Errors](../errors.md) lists the codes and \
          their statuses.\n\
          - Roles apply only if [tokens](../../operate/access.md) or users are turned on. \

@@ -42,8 +42,8 @@ struct Row {
 }
 
 codes! {
-    /// The request line, a header, the query or the body is invalid. Ephemeral routes have their own code for the last
-    /// two.
+    /// The request line, a header, the query or the body is invalid. Ephemeral queues, keys, locks and timers have
+    /// their own codes for the last two.
     BadRequest 400 "bad_request" None;
     /// The body or query of an ephemeral request is malformed, or one of its fields is missing or out of range.
     EphemeralBadRequest 400 "ephemeral_bad_request" None;
@@ -86,10 +86,10 @@ codes! {
     EphemeralQueueNotFound 404 "ephemeral_queue_not_found" None;
     /// The tenant has no grant, or no limits for durable queues.
     QuotaNotFound 404 "quota_not_found" None;
-    /// The durable queue does not exist or has another id than the request expects. A seek also gets this if the queue
-    /// has no partition.
+    /// The durable queue does not exist or has another id than the request expects. A seek of a whole queue also gets
+    /// this if the queue has no partition.
     QueueNotFound 404 "queue_not_found" None;
-    /// The durable queue has no such partition.
+    /// The partition of a seek does not exist, or its queue does not.
     PartitionNotFound 404 "partition_not_found" None;
     /// The consumer group has live Kafka members, which would not notice a pop, a seek or a `groupOnly` redrive.
     KafkaMembers 409 "kafka_members" None;

@@ -106,7 +106,8 @@ pub(crate) const ACK: &[Field] = &[
             field(
                 "status",
                 Text,
-                "`completed` by default. `failed` and `retry` return the message. So does `unread`, which uses up no attempt.",
+                "`completed` by default. `failed` and `retry` return the message if it has attempts left. `unread` \
+                 returns it without using one up.",
             ),
         ]),
         "The messages to acknowledge.",
@@ -163,7 +164,7 @@ const EPHEMERAL_OPTIONS: Kind = Object(&[
         Integer(0),
         "Its capacity in messages; `QUEEN_EPHEMERAL_QUEUE_MAX_LENGTH` by default and at most.",
     ),
-    field("policy", Word(&["reject", "dropOldest"]), "What happens to a push that exceeds either."),
+    field("policy", Word(&["reject", "dropOldest"]), "What happens to a push that exceeds either limit."),
     field("ttlSeconds", Integer(0), "The age at which a message is dropped; 0 keeps it."),
     field("leaseSeconds", Integer(0), "How long a message waits for its ack before it comes back."),
     field("retryLimit", Integer(0), "How many times a message is delivered before it is dropped; 0 means the default."),
@@ -221,7 +222,7 @@ pub(crate) const DURABLE_POP: &[Field] = &[
         "Where a new named group begins: `all` is the oldest message, `new` is what is pushed from then on. In a pop \
          of one partition it holds for that partition only.",
     ),
-    field("subscriptionFrom", Text, "Where a new group begins: `now`, or a time such as `2026-11-30T02:47:04Z`."),
+    field("subscriptionFrom", Text, "Where a new named group begins: `now`, or a time such as `2026-11-30T02:47:04Z`."),
     field(
         "conflation",
         Boolean,
@@ -267,7 +268,8 @@ pub(crate) const DURABLE_PUSH: &[Field] = &[
             field(
                 "transactionId",
                 Text,
-                "Makes it safe to push again: within `dedupWindowSeconds`, the partition takes only one message with this id.",
+                "Makes it safe to push again: the message is not stored if its partition still has one with this id \
+                 from the last `dedupWindowSeconds`.",
             ),
             HEADERS,
             KAFKA_TIMESTAMP,
@@ -306,15 +308,14 @@ const ACK_MEMBERS: [Field; 6] = [
     field(
         "status",
         Text,
-        "`completed`, `failed`, `dlq` or `retry`. A `retry` does not count as an attempt. Letter case does not \
-         matter.",
+        "`completed` (the default), `failed`, `dlq` or `retry`. A `retry` does not count as an attempt.",
     ),
     field("leaseId", Text, "The lease that the pop returned."),
     field("error", Text, "Why it failed. A dead letter keeps it."),
     field(
         "retryAfterMs",
         Integer(0),
-        "With `failed` or `retry`: the milliseconds until the next attempt, whatever the queue's options are.",
+        "With `failed` or `retry`: the milliseconds until the next attempt, in place of the queue's backoff.",
     ),
 ];
 
@@ -343,12 +344,14 @@ const VALUE: Field = field("value", Any, "Any JSON value of up to 65,536 bytes. 
 const KEY_TTL: Field = field(
     "ttlSeconds",
     Integer(1),
-    "Seconds until the key expires. A write needs this or `forever`, but `incr` applies them only to a new key.",
+    "Seconds until the key expires. A put or an `incr` needs this or `forever`. An `incr` applies them only to a new \
+     key.",
 );
 const FOREVER: Field = field("forever", Boolean, "Whether the key never expires.");
 const EXPECT: Field =
     field("expect", Integer(0), "The version that the key must have. 0 means that it must not exist.");
-const REQUIRED: Field = field("required", Boolean, "Whether nothing is written if this operation has no effect.");
+const REQUIRED: Field =
+    field("required", Boolean, "Whether the whole call is rolled back if this write or check is not applied.");
 
 const KEY_OP: &[Field] = &[
     required(
@@ -377,7 +380,7 @@ const KEY_OP: &[Field] = &[
 pub(crate) const KEYS: &[Field] = &[required(
     "operations",
     Objects(KEY_OP),
-    "Up to 256 operations on 1,024 keys. Reads of several keys come last and see what the others wrote.",
+    "Up to 256 operations on 1,024 keys. `getMany` and `getPrefix` run last, and see what the others wrote.",
 )];
 
 /// The body of a PUT of a key.
@@ -461,7 +464,11 @@ pub(crate) const TRANSACTION: &[Field] = &[
                     QUEUE,
                     PARTITION,
                     field("payload", Any, "Any JSON value; `{}` by default."),
-                    field("transactionId", Text, "A duplicate within `dedupWindowSeconds` rolls the transaction back."),
+                    field(
+                        "transactionId",
+                        Text,
+                        "A duplicate of a stored message rolls the transaction back, unless this is a retry of the same request.",
+                    ),
                     field("traceId", Text, "A UUID that comes back with the message."),
                     HEADERS,
                     KAFKA_TIMESTAMP,
@@ -581,7 +588,8 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
             field(
                 "dedupWindowSeconds",
                 Integer(0),
-                "How long a `transactionId` is remembered, in seconds; 3,600 by default.",
+                "How long a `transactionId` is remembered, in seconds; 3,600 by default. It is forgotten earlier if \
+                 its message is removed.",
             ),
             field(
                 "retentionEnabled",
@@ -606,7 +614,11 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
                 Boolean,
                 "Whether pushes, pops and acks are answered before the disk has them. A power failure or a crash of PostgreSQL then loses the newest. It is the topic config `write.caching`, and false by default.",
             ),
-            field("encryptionEnabled", Boolean, "Whether payloads are encrypted at rest; false by default."),
+            field(
+                "encryptionEnabled",
+                Boolean,
+                "Whether new payloads are encrypted at rest; false by default. It needs `QUEEN_ENCRYPTION_KEY`.",
+            ),
             field(
                 "directWrites",
                 Boolean,
@@ -628,7 +640,8 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
             field(
                 "kafkaPartitioner",
                 Word(&["none", "hash"]),
-                "With `hash`, a push without a numbered partition goes to one, by the hash of its partition's name.",
+                "With `hash`, a push without a numbered partition goes to one, by the hash of its partition's name. A \
+                 `ranked` queue ignores it.",
             ),
             field(
                 "kafkaPayload",
@@ -647,7 +660,7 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
                 "Kafka's topic configs to set, or with `null` to remove. Retention follows them, unless the call names it too.",
             ),
         ]),
-        "The options to change; `null` resets one.",
+        "The options to change. `null` resets one, except Kafka's partition count and numbering.",
     ),
 ];
 
@@ -665,7 +678,8 @@ pub(crate) const DURABLE_QUEUE: &[Field] = &[
     field(
         "maxWaitMs",
         Integer(0),
-        "With `since`: the longest wait for new options or partitions, in milliseconds; at most 30,000.",
+        "With `view=topic` and `since`: the longest wait for new options or partitions, in milliseconds; at most \
+         30,000.",
     ),
 ];
 
@@ -730,7 +744,7 @@ pub(crate) const FETCH: &[Field] = &[
         "maxBytes",
         Integer(0),
         "The maximum number of payload bytes in the response; 8 MiB by default, and at most \
-         `QUEEN_HTTP_MAX_ANSWER_BYTES` or 64 MiB, whichever is less.",
+         `QUEEN_HTTP_MAX_ANSWER_BYTES` or 64 MiB, whichever is less. The first message may exceed it.",
     ),
 ];
 
@@ -764,8 +778,14 @@ pub(crate) const DURABLE_QUEUES: &[Field] = &[
 ];
 
 /// The query of a durable depth.
-pub(crate) const DURABLE_DEPTH: &[Field] =
-    &[field("group", Text, "The consumer group; by default the slowest named one, if any."), CONSUMER_GROUP];
+pub(crate) const DURABLE_DEPTH: &[Field] = &[
+    field(
+        "group",
+        Text,
+        "The consumer group. By default, each partition is counted for its slowest named group, if it has one.",
+    ),
+    CONSUMER_GROUP,
+];
 
 /// The query of the list of partitions.
 pub(crate) const PARTITIONS: &[Field] = &[
@@ -850,8 +870,11 @@ pub(crate) const QUEUE_STATUSES: &[Field] = &[
 ];
 
 const LETTER_GROUP: Field = field("consumerGroup", Text, "Only dead letters of this consumer group.");
-const LETTER_LIMIT: Field =
-    field("limit", Integer(1), "The maximum number of dead letters; all that match by default.");
+const LETTER_LIMIT: Field = field(
+    "limit",
+    Integer(1),
+    "Stops after this many dead letters; all that match by default. A redrive never splits the dead letters of one message.",
+);
 
 /// The query of the list of dead letters.
 pub(crate) const LETTERS: &[Field] = &[
@@ -914,7 +937,11 @@ pub(crate) const MESSAGES: &[Field] = &[
     field("ns", Text, "The same as `namespace`."),
     field("task", Text, "Only messages of queues with this task."),
     field("status", Text, "`pending`, `processing`, `completed` or `dead_letter`."),
-    field("from", Text, "The earliest time, such as `2026-11-30T02:47:04Z`; an hour ago by default."),
+    field(
+        "from",
+        Text,
+        "The earliest time, such as `2026-11-30T02:47:04Z`; by default an hour before `to`, or an hour ago.",
+    ),
     field("to", Text, "The latest time."),
     field("limit", Integer(0), "The maximum number of messages; 200 by default, at most 1,000."),
     OFFSET,
@@ -963,16 +990,16 @@ pub(crate) const FEATURES: &[Field] = &[
 /// The body of a tenant's grant.
 pub(crate) const GRANT: &[Field] = &[
     field("enabled", Boolean, "Whether the tenant may use ephemeral queues; true by default."),
-    field("maxBytes", Integer(1), "The maximum number of payload bytes at a time."),
-    field("maxQueues", Integer(1), "The maximum number of queues at a time."),
-    field("maxMsgsPerSec", Integer(1), "The maximum number of messages pushed per second."),
+    field("maxBytes", Integer(1), "The maximum number of payload bytes on each broker."),
+    field("maxQueues", Integer(1), "The maximum number of queues on each broker."),
+    field("maxMsgsPerSec", Integer(1), "The maximum number of messages pushed per second through each broker."),
 ];
 
 /// The body of a tenant's limits for durable queues.
 pub(crate) const DURABLE_LIMITS: &[Field] = &[
     field("maxMsgsPerSec", Integer(1), "The maximum number of messages pushed per second."),
     field("maxBytesPerSec", Integer(1), "The maximum number of bytes of messages pushed per second."),
-    field("maxStoredBytes", Integer(1), "The maximum number of bytes of messages stored at a time."),
+    field("maxStoredBytes", Integer(1), "The maximum number of stored bytes, including dead letters, keys and timers."),
     field("maxConnections", Integer(1), "The maximum number of connections to each broker, of all protocols."),
     field(
         "maxWaitingPops",

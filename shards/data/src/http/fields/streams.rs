@@ -57,7 +57,11 @@ pub(crate) const STREAM_CYCLE: &[Field] = &[
         Object(&[
             required("leaseId", Text, "The lease of a pop or of a claim. It has to be live."),
             field("transactionId", Text, "The last message that was consumed. It has to be among the leased ones."),
-            field("status", Text, "`completed` by default. A failure ends the lease, and the messages come again."),
+            field(
+                "status",
+                Text,
+                "`completed` by default. A failure ends the lease and the messages come again, but the state and the pushes are still committed.",
+            ),
             field("count", Integer(0), "How many messages were consumed."),
         ]),
         "The ack of the cycle's input. Without it, the cycle needs no lease.",

@@ -84,9 +84,13 @@ fn process_families(page: &mut Page, node: &Node, shards: &[Observation]) {
     ];
     for (verb, names, messages) in &verbs {
         let name = format!("queen_process_{verb}_requests_total");
-        page.single(&name, "HTTP requests answered, except exchanges.", requests(names));
+        page.single(&name, &format!("HTTP {verb} requests answered, except exchanges."), requests(names));
         let name = format!("queen_process_{verb}_messages_total");
-        page.single(&name, "Ephemeral messages, and durable ones over HTTP.", messages);
+        page.single(
+            &name,
+            "Ephemeral messages, and the durable ones that queen_durable_messages_total counts.",
+            messages,
+        );
     }
     page.single(
         "queen_parked_long_polls",
@@ -177,7 +181,8 @@ fn durable_families(page: &mut Page, node: &Node, shards: &[Observation]) {
     page.family(
         name,
         "counter",
-        "Durable messages pushed, popped and acked or nacked over HTTP, without duplicate or spooled pushes.",
+        "Durable messages pushed, popped and acked or nacked over HTTP, and pushed over Rembus. Duplicate and spooled \
+         HTTP pushes are left out.",
     );
     page.sample(name, &[("verb", &"pushed")], sum(|shard| shard.counters.durable_pushed));
     page.sample(name, &[("verb", &"popped")], sum(|shard| shard.counters.durable_popped));
@@ -250,7 +255,7 @@ fn ephemeral_families(page: &mut Page, node: &Node, shards: &[Observation]) {
     page.sample(name, &[("cause", &"retry")], sum(|shard| shard.engine.dropped.retry));
     page.single(
         "queen_ephemeral_late_replies_total",
-        "Replies that came when their request had already ended.",
+        "Replies for which no request was waiting.",
         sum(|shard| shard.engine.late_replies),
     );
     page.single(
@@ -309,7 +314,11 @@ fn kafka_families(page: &mut Page, shards: &[Observation]) {
     single("queen_kafka_groups", "Kafka groups with members on this broker.", |kafka| kafka.groups);
     single("queen_kafka_group_members", "Members of Kafka groups on this broker.", |kafka| kafka.members);
     single("queen_kafka_rebalances_total", "Completed rebalances of Kafka groups.", |kafka| kafka.rebalances);
-    single("queen_kafka_nodes", "Live Kafka brokers; 0 while the registry cannot be reached.", |kafka| kafka.nodes);
+    single(
+        "queen_kafka_nodes",
+        "Live Kafka brokers; 0 without Kafka, or once this broker's registration has expired.",
+        |kafka| kafka.nodes,
+    );
     let mut labelled = |name, label, meaning, of: fn(&KafkaObservation) -> &BTreeMap<&'static str, u64>| {
         page.family(name, "counter", meaning);
         let mut sums = BTreeMap::<_, u64>::new();
@@ -389,7 +398,11 @@ fn rembus_families(page: &mut Page, shards: &[Observation]) {
 
 /// Counters of the mesh. Without a mesh there is only the number of members.
 fn mesh_families(page: &mut Page, mesh: &Report) {
-    page.single("queen_mesh_members", "Brokers that own partitions.", mesh.members.members.len());
+    page.single(
+        "queen_mesh_members",
+        "Brokers that share the ephemeral partitions, including this one.",
+        mesh.members.members.len(),
+    );
     if mesh.alone.is_some() {
         return;
     }

@@ -112,7 +112,8 @@ routes! {
     Requests "requests" Ephemeral Post ["/api/v1/ephemeral/requests"], body REQUESTS,
         => requests(call), role ReadWrite, audit No, quota Produce, rights [Parts] as "Write on the queue of each request",
         answer Text(&["application/x-ndjson"]), 200 "";
-    /// Acknowledges, pushes and pops in one call, in this order. Each part succeeds or fails on its own.
+    /// Acknowledges, pushes and pops in one call, in this order. A malformed body is refused as a whole. Otherwise each
+    /// part succeeds or fails on its own.
     Exchange "exchange" Ephemeral Post ["/api/v1/ephemeral/exchange"], body EXCHANGE,
         waits WaitingExchange "exchange_wait",
         => exchange(call), role ReadWrite, audit No, quota Both, rights [Parts] as "what each of its parts needs",
@@ -134,7 +135,7 @@ routes! {
     DeleteGroup "group_delete" Ephemeral Delete ["/api/v1/ephemeral/queues/:queue/groups/:group"],
         => delete_group(call), role ReadWrite, audit Line, quota No, rights [Group(Delete), Queue(Read)],
         answer Json(&ephemeral::GROUP_DELETED), 200 r#"{"queue":"jobs","group":"billing","deleted":true,"dropped":0}"#;
-    /// Lists the queues.
+    /// Lists the queues on this broker.
     Queues "queues" Ephemeral Read ["/api/v1/ephemeral/queues"], query QUEUES,
         => queues(call), role Read, audit No, quota No, rights [Clearance]
         as "none, but it leaves out the queues without Describe",
@@ -163,9 +164,9 @@ routes! {
         => durable_ack(call), role ReadWrite, audit No, quota No, rights [Group(Read), Clearance]
         as "Read on the queue and on the group",
         answer Json(&consuming::ACKED), 200 r#"[{"index":0,"transactionId":"order-8","success":true,"error":null,"leaseReleased":true,"dlq":false,"noop":false}]"#;
-    /// Acknowledges several messages. Completing one also completes those before it in its partition, unless one of
-    /// them fails in the same call: then all after the failed one come back. With leases per message, each ack settles
-    /// only its own message.
+    /// Acknowledges several messages. Completing one also completes those before it in its partition. If one of those
+    /// fails in the same call, the completion does not count. With leases per message, each ack settles only its own
+    /// message.
     DurableAckBatch "durable_ack_batch" Durable Post ["/api/v1/ack/batch"], body DURABLE_ACKS,
         => durable_ack_batch(call, out), role ReadWrite, audit No, quota No, rights [Group(Read), Clearance]
         as "Read on the queue and on the group",
@@ -369,7 +370,8 @@ routes! {
         => durable_status(call), role Read, audit No, quota No, rights [Queue(Describe)]
         as "Describe on the queue, and DescribeConfigs for its options",
         answer Json(&status::QUEUE), 200 r#"{"queue":{"id":"01a22c71-875d-7a41-8c0e-3f1b6d2a9e57","name":"orders","namespace":"orders","task":"","createdAt":"2026-11-30T05:41:44.750Z","priority":0,"config":{"leaseTime":300,"retryLimit":3,"retryDelay":1000,"ttl":3600,"maxQueueSize":0,"deadLetterQueue":true}},"totals":{"messages":{"total":0,"pending":0,"processing":0,"completed":0,"failed":null,"deadLetter":0}},"partitions":[]}"#;
-    /// Says whether the store is reachable, and counts what is in this broker's spool.
+    /// Says whether the store is reachable, and counts what is in this broker's spool. With tenants, only operators see
+    /// the counts.
     BufferStatus "buffer_status" Durable Read ["/api/v1/status/buffers"],
         => buffer_status(call, out), role Read, audit No, quota No, rights [Clearance]
         as "none, but the counts are 0 without Describe on all queues",
@@ -390,9 +392,9 @@ routes! {
     DeleteLetters "dlq_delete" Durable Delete ["/api/v1/dlq"], query DELETE_LETTERS,
         => delete_letters(call), role ReadWrite, audit Line, quota No, rights [Queue(Delete)],
         answer Json(&messages::LETTERS_DELETED), 200 r#"{"queue":"orders","deleted":3,"remaining":0}"#;
-    /// Puts the dead letters that match back into a queue, as new messages, each exactly once. All groups get them,
-    /// unless `groupOnly` is set. It stops after 10 seconds. `remaining` counts those that are left, up to 10,000: send the
-    /// request again until it is 0.
+    /// Puts the dead letters that match back into a queue, as new messages. A message is put back once, even if it is
+    /// dead in several groups. All groups get it, unless `groupOnly` is set. It stops after 10 seconds. `remaining`
+    /// counts those that are left, up to 10,000: send the request again until it is 0.
     Redrive "dlq_redrive" Durable Post ["/api/v1/dlq/redrive"], body REDRIVE,
         => redrive(call), role ReadWrite, audit WholeBody, quota No, rights [Queue(Read), Queue(Write), Clearance]
         as "Read and Write on the queue, and Write on `toQueue`, with Create if that does not exist",
@@ -414,7 +416,7 @@ routes! {
         => retry_letter(call), role ReadWrite, audit Line, quota No, rights [Partition(Read), Partition(Write)]
         as "Read and Write on the queue", errors [404] LETTER,
         answer Json(&messages::LETTER_RETRIED), 200 r#"{"success":true,"queue":"orders","partition":"eu","replayedAs":{"index":0,"message_id":"01a22c75-2a11-7000-8000-010000000001","transaction_id":"01a22c75-2a11-7000-8000-010000000001","queueName":"orders","status":"queued","offset":1},"dlqRowRemoved":true}"#;
-    /// Registers the query of a stream, or finds it again. 409 if it has another `config_hash`.
+    /// Registers the query of a stream, or finds it again. 409 if it has another `config_hash`, unless `reset` is set.
     RegisterStream "stream_register" Durable Post ["/streams/v1/queries"], body STREAM_QUERY,
         => register_stream(call), role ReadWrite, audit Line, quota No,
         rights [Queue(Read), Group(Read), Queue(Write), Stream(Read)]
@@ -450,7 +452,8 @@ routes! {
     WhoAmI "auth_me" System Read ["/auth/me"],
         => who_am_i(call, out), role Open, audit No, quota No, rights [],
         answer Json(&system::CALLER), 200 r#"{"user_id":"ann","role":"read-write","tenant_id":"11111111-1111-4111-8111-111111111111","standalone":false}"#;
-    /// Says what the caller may do with some resources. Facades ask this for their clients.
+    /// Says what the caller may do with some resources. Facades ask this for their clients. Without `QUEEN_USERS`, the
+    /// response only says that there are no users.
     AuthCheck "auth_check" System Post ["/auth/check"], body AUTH_CHECK,
         => auth_check(call), role Open, audit No, quota No, rights [],
         answer Json(&access::CHECKED), 200 r#"{"users":true,"user":"shop","tenant":"11111111-1111-4111-8111-111111111111","roles":[],"isToken":null,"hasHostRules":false,"mayWriteSomeTopic":null,"mayDescribeAllTopics":null,"resources":[{"allowed":["write","describe"],"denied":[]}]}"#;
@@ -510,7 +513,8 @@ routes! {
     EphemeralState "ephemeral_state" System Read ["/api/v1/system/ephemeral"],
         => switch_ephemeral(call), role Admin, audit No, quota No, rights [],
         answer Json(&system::EPHEMERAL_SWITCH), 200 r#"{"enabled":true}"#;
-    /// Switches ephemeral queues on or off, on all brokers with the same store.
+    /// Switches ephemeral queues on or off. Other brokers with the same store follow within
+    /// `QUEEN_CACHE_REFRESH_INTERVAL_MS`.
     SwitchEphemeral "ephemeral_switch" System Post ["/api/v1/system/ephemeral"], body SWITCH,
         => switch_ephemeral(call), role Admin, audit Line, quota No, rights [],
         answer Json(&system::EPHEMERAL_SWITCH), 200 r#"{"enabled":true}"#;
@@ -579,9 +583,10 @@ routes! {
     Features "features" System Read ["/api/v1/system/features"],
         => features(call), role Admin, audit No, quota No, rights [],
         answer Json(&system::FEATURES), 200 r#"{"features":[{"name":"kafka-transactions","enabled":false,"disabling":false,"description":"Kafka producers with a transactional.id"}]}"#;
-    /// Turns features of the store on or off for all brokers. Older brokers refuse a store that has one. While such a
-    /// broker is connected, the response is 409 `older_broker`. Only `bodiesApart` and `journal` can be turned off.
-    /// Such a feature shows as both `disabling` and `enabled` until older brokers can read all that is stored.
+    /// Turns features of the store on or off for all brokers. A broker refuses a store with a feature that it does not
+    /// know. While such a broker uses the store, turning the feature on gets 409 `older_broker`. Only `bodiesApart` and
+    /// `journal` can be turned off. Each then shows as both `disabling` and `enabled` until older brokers can read all
+    /// that is stored.
     ChangeFeatures "features_change" System Put ["/api/v1/system/features"], body FEATURES,
         => features(call), role Admin, audit Line, quota No, rights [],
         answer Json(&system::FEATURES), 200 r#"{"features":[{"name":"kafka-transactions","enabled":true,"disabling":false,"description":"Kafka producers with a transactional.id"}]}"#;
@@ -593,7 +598,7 @@ routes! {
     MeshStats "mesh_stats" System Read ["/internal/api/shared-state/stats", "/internal/api/inter-instance/stats"],
         => mesh_stats(call), role Admin, audit No, quota No, rights [],
         answer Json(&system::MESH), 200 r#"{"enabled":false,"reason":"no_peers","maintenance_mode":false,"pop_maintenance_mode":false}"#;
-    /// The dashboard, for browsers.
+    /// The dashboard, for browsers. By default it is in `JWT_SKIP_PATHS`, and needs no token.
     Page "page" Node Read ["/"], tags [OfPage],
         => page(call, out), role Open, audit No, quota No, rights [],
         answer Text(&["text/html"]), 200 "";
@@ -615,7 +620,8 @@ routes! {
     Ready "readyz" Node Read ["/readyz"], query READY, tags [NoToken],
         => readyz(call, out), role Open, audit No, quota No, rights [], errors [503] NOT_READY,
         answer Json(&node::READINESS), 200 r#"{"status":"ready"}"#;
-    /// Says whether the broker is healthy, or what is degraded.
+    /// Says whether the broker is healthy, or what is degraded. By default it is in `JWT_SKIP_PATHS`, and needs no
+    /// token.
     Health "health" Node Read ["/health"],
         => health(call, out), role Open, audit No, quota No, rights [], errors [503] NOT_HEALTHY,
         answer Json(&node::HEALTH), 200 r#"{"status":"healthy","database":"connected","engine":"thread-per-core","version":"0.4.0"}"#;
@@ -623,12 +629,13 @@ routes! {
     Status "status" Node Read ["/status"],
         => report(call), role Read, audit No, quota No, rights [],
         answer Json(&node::STATUS), 200 "";
-    /// Shows this broker's totals as JSON: requests and messages without Kafka's, memory and CPU time.
+    /// Shows this broker's totals as JSON: requests, messages, memory and CPU time. Its Kafka ports are not counted. By
+    /// default it is in `JWT_SKIP_PATHS`, and needs no token.
     Metrics "metrics" Node Read ["/metrics"],
         => report(call), role Read, audit No, quota No, rights [],
         answer Json(&node::METRICS), 200 r#"{"uptime":0.435,"requests":{"total":146,"rate":146.0},"messages":{"total":45,"rate":45.0},"database":{"poolSize":1,"idleConnections":1,"waitingRequests":0},"memory":{"rss":42086400,"heapTotal":42086400,"heapUsed":384,"external":0,"arrayBuffers":0},"cpu":{"user":110000,"system":50000}}"#;
-    /// Counts the durable messages that this broker stored in each of the last 24 hours, without Kafka's records and
-    /// timers.
+    /// Counts the durable messages that this broker stored for HTTP and Rembus clients in each of the last 24 hours.
+    /// Spooled pushes and timers are left out, and a restart resets the counts.
     Analytics "analytics" Node Read ["/api/v1/status/analytics"],
         => report(call), role Read, audit No, quota No, rights [],
         answer Json(&status::STORED_BY_HOUR), 200 r#"{"interval":"hour","from":"2026-11-30T05:00:00Z","to":"2026-11-30T06:00:00Z","dataPoints":[{"timestamp":"2026-11-30T05:00:00Z","messages":7}]}"#;
@@ -636,7 +643,7 @@ routes! {
     SystemMetrics "system_metrics" Node Read ["/api/v1/analytics/system-metrics"],
         => report(call), role Read, audit No, quota No, rights [],
         answer Json(&status::SYSTEM_METRICS), 200 r#"{"timeRange":{"from":"2026-11-30T05:00:00Z","to":"2026-11-30T06:00:00Z"},"bucketMinutes":60,"pointCount":1,"replicaCount":1,"replicas":[{"hostname":"a","port":6632,"workerId":0,"timeSeries":[{"timestamp":"2026-11-30T05:00:00Z","sampleCount":1,"metrics":{"cpuUserUs":110000,"cpuSystemUs":50000,"memoryRssBytes":42086400,"connections":1,"requests":146}}]}]}"#;
-    /// Counts this broker's durable requests and messages by shard, without Kafka's.
+    /// Counts this broker's durable requests and messages by shard. Its Kafka ports are not counted.
     WorkerMetrics "worker_metrics" Node Read ["/api/v1/analytics/worker-metrics"],
         => report(call), role Read, audit No, quota No, rights [],
         answer Json(&status::WORKER_METRICS), 200 r#"{"timeRange":{"from":"2026-11-30T05:00:00Z","to":"2026-11-30T06:00:00Z"},"bucketMinutes":60,"pointCount":1,"summary":{"totalPushRequests":13,"totalPopRequests":14,"totalAckRequests":4,"totalPushMessages":22,"totalPopMessages":15,"totalAckMessages":8},"timeSeries":[{"timestamp":"2026-11-30T05:00:00Z","pushMessages":22}],"workers":[{"workerId":0,"totalPushRequests":13,"totalPopRequests":14,"totalAckRequests":4,"totalPushMessages":22,"totalPopMessages":15,"totalAckMessages":8}],"queues":[]}"#;
@@ -653,7 +660,7 @@ routes! {
     Slow "slow" Node Read ["/api/v1/slow"], query SLOW, tags [NamesQueues, OfPage],
         => slow_requests(call), role Read, audit No, quota No, rights [],
         answer Json(&live::SLOW), 200 r#"{"serverId":"a","nowMs":1796017304750,"windowSeconds":600,"thresholdUs":1000,"requests":[{"atMs":1796017301200,"shard":0,"protocol":"http","route":"durable_push","tenant":null,"queue":"orders","bytes":120,"totalUs":5000,"waitedUs":0,"cause":"store","partsUs":{"turn":0,"work":10,"lane":0,"store":4990,"socket":0,"kernel":0,"peer":0}}]}"#;
-    /// Shows all metrics in the text format of Prometheus.
+    /// Shows all metrics in the text format of Prometheus. By default it is in `JWT_SKIP_PATHS`, and needs no token.
     Prometheus "prometheus" Node Read ["/metrics/prometheus"], tags [NamesQueues],
         => report(call), role Read, audit No, quota No, rights [],
         answer Text(&["text/plain"]), 200 "";
