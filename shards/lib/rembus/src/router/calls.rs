@@ -198,7 +198,10 @@ impl<H: Host> Router<H> {
         };
         let targets: Vec<_> = targets.into_iter().filter(|peer| self.peers[*peer].tenant == *tenant).collect();
         let may_answer = |peer: &PeerKey| {
-            self.may_receive(*peer) && self.may_keep_name(*peer) && self.may(*peer, Verb::Receive, &call.topic)
+            self.config.relays
+                && self.may_receive(*peer)
+                && self.may_keep_name(*peer)
+                && self.may(*peer, Verb::Receive, &call.topic)
         };
         let reachable = targets.iter().copied().filter(may_answer);
         match reachable.min_by_key(|peer| (self.peers[*peer].calls.len(), *peer)) {

@@ -206,6 +206,17 @@ fn a_direct_call_finds_the_members_of_a_group_and_no_others() {
 }
 
 #[test]
+fn a_broker_that_does_not_relay_refuses_direct_calls() {
+    let mut broker = Broker::new(Config { relays: false, ..config("broker", 1) });
+    let [caller, _] = ["caller", "target"].map(|name| broker.join(name, None));
+    let message = [b"\x85\x02\x48", &broker.id().0[..], &text("m"), &text("target"), b"\x80"].concat();
+    let outputs = broker.send(caller, message);
+    let [(link, response)] = sent(&outputs).collect::<Vec<_>>()[..] else { panic!("not one frame: {outputs:?}") };
+    assert_eq!(link, caller);
+    assert!(matches!(Frame::read(response), Ok(Frame::Response { status: Status::TARGET_AWAY, .. })));
+}
+
+#[test]
 fn a_request_to_replay_a_pattern_is_logged() {
     let mut broker = Broker::new(config("broker", 1));
     let component = broker.join("component", None);
