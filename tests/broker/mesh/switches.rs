@@ -152,6 +152,17 @@ fn a_queue_configuration_applies_to_every_broker() {
 
 #[test]
 #[ignore = "needs PostgreSQL: ./test --all"]
+fn the_switch_of_ephemeral_queues_reaches_other_brokers_through_the_mesh() {
+    let cluster = Cluster::start(2, &[("DATABASE_URL", &database()), ("QUEEN_CACHE_REFRESH_INTERVAL_MS", "3600000")]);
+    let [one, other] = &cluster.brokers[..] else { unreachable!("two") };
+    for (on, status) in [(false, 503), (true, 200)] {
+        put(one, "/api/v1/system/ephemeral", on);
+        eventually("the switch", || (other.connect().get("/api/v1/ephemeral/queues").status == status).then_some(()));
+    }
+}
+
+#[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn without_the_mesh_a_switch_is_read_from_the_store() {
     let database = database();
     let settings = [

@@ -35,7 +35,7 @@ pub(super) struct ControlState {
     confirmed: Option<(bool, bool)>,
     /// The same switches as other brokers know them: what this broker last sent to them, or they to it.
     known_to_peers: Option<(bool, bool)>,
-    /// Whether this broker has set a switch of keys or timers since then. The mesh has no message for those, so the pop
+    /// Whether this broker has set any other switch since then. The mesh has no message for those, so the pop
     /// switch is sent again, at which peers read all switches.
     has_other_news: bool,
     /// Requests of shards that have this version and wait for the next.
@@ -195,8 +195,8 @@ impl ControlState {
             control.set(switch, on);
         }
         self.confirmed = Some(switches(&control));
-        self.has_other_news |=
-            matches!(ask, ControlAsk::Set(Switch::Keys | Switch::TimersSchedule | Switch::TimersFire, _));
+        self.has_other_news |= matches!(ask, ControlAsk::Set(switch, _)
+            if !matches!(switch, Switch::PushMaintenance | Switch::PopMaintenance));
         self.update(control, port);
         self.answer(changed)
     }
