@@ -119,6 +119,7 @@ def test_options_without_effect_are_named_with_what_they_lack(start_node, settin
         ({"encryptionEnabled": True}, "QUEEN_ENCRYPTION_KEY"),
         ({"kafkaPartitioner": "hash", "kafkaPartitions": "ranked"}, "ranked"),
         ({"kafkaPartitioner": "hash", "kafkaPartitions": "numbered"}, None),
+        ({"kafkaWidth": 9, "kafkaPartitions": "ranked"}, "ranked"),
     ]
     for number, (options, why) in enumerate(cases):
         ignored = jobs.of(f"q{number}").configure(**options).ignored

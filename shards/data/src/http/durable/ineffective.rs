@@ -71,6 +71,7 @@ pub(super) fn ineffective_options(asked: &OptionsPatch, now: &QueueOptions, brok
             asked.encryption_enabled == Change::Set(false) && now.encryption_enabled,
             "QUEEN_ENCRYPTION_REQUIRED keeps it on",
         ),
+        ("kafkaWidth", topic.partitions.is_some() && is_ranked, "a ranked topic grows by pushes to new partitions"),
         ("kafkaWidth", topic.partitions.is_some() && topic.partitions != now.topic.partitions, "it is higher already"),
         ("kafkaPartitions", topic.indexing.is_some() && topic.indexing != now.topic.indexing, "it can be set once"),
         ("kafkaPartitioner", names_routing && now.topic.hashes_names && is_ranked, "a ranked topic does not hash"),

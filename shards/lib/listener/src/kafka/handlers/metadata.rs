@@ -9,7 +9,10 @@ use queen_kafka::{
     config::with_retention_ms,
     topic::{NAME_BYTES_MAX, Topic, TopicRef, check_name, is_internal, topic_id, width},
 };
-use queen_model::kafka::request::{PARTITIONS_MAX, TopicRow};
+use queen_model::kafka::{
+    TOPICS_LISTED_MAX,
+    request::{PARTITIONS_MAX, TopicRow},
+};
 use queen_runtime as rt;
 use queen_wire::kafka::{
     Api, ErrorCode, MetadataTopics, Uuid,
@@ -232,6 +235,9 @@ pub(super) async fn all_topics(call: Call<'_, impl Host>) -> Result<Listed, Refu
         }
         rows => rows?,
     };
+    if rows.len() >= TOPICS_LISTED_MAX {
+        call.warn("left topics out of a Kafka response", format_args!("a list has at most {TOPICS_LISTED_MAX}"));
+    }
     let topics = rows.iter().map(|row| Resource::Topic(&row.queue.name));
     let is_shown = match authority.allows_each(Access::Read, Operation::Describe, topics).await {
         Err(refusal @ Refusal { cause: Cause::Throttled { .. }, .. }) if call.api == Api::Metadata => {
