@@ -39,8 +39,8 @@ Exit codes:
   2    the run was not possible: invalid input, an unreachable target, or a login or right that is refused
   130  the run was interrupted, and what it had measured passed (143 after SIGTERM)";
 
-/// Generates load on a message broker, measures its latency, and checks that every message arrives once, in order and
-/// unchanged
+/// Generates load on a message broker, measures its latency, and checks what arrives for losses, duplicates and
+/// changes
 #[derive(Debug, Parser)]
 #[command(name = "loadgen", version = super::COMMIT, args_conflicts_with_subcommands = true)]
 #[command(arg_required_else_help = true, after_help = AFTER_HELP, disable_help_subcommand = true, max_term_width = 120)]
