@@ -53,6 +53,8 @@ pub(crate) struct Outbound {
     backoff_ms: u64,
     /// The next dial uses the old handshake, because the last one got no challenge.
     legacy_handshake: bool,
+    /// The last connection ended because the peer has this node's own id.
+    is_own: bool,
     /// The nonce of the last HELLO.
     nonce: Nonce,
     /// Encoded frames of the handshake.
@@ -101,6 +103,7 @@ impl Outbound {
             link: Link::Down { at_ms: now_ms },
             backoff_ms: BACKOFF_MIN_MS,
             legacy_handshake: false,
+            is_own: false,
             nonce: Nonce::default(),
             handshake: Vec::new(),
             urgent: Vec::new(),
@@ -219,6 +222,7 @@ impl Outbound {
             pause_ms * 3 / 4 + jitter % (pause_ms / 2 + 1)
         };
         self.link = Link::Down { at_ms: now_ms + pause_ms };
+        self.is_own = is_own;
         self.handshake.clear();
         self.urgent.clear();
         // The waiting frames will be outdated: a peer that comes back checks the current state itself.
@@ -280,7 +284,7 @@ impl Outbound {
         if self.is_up() && has_room {
             self.queued_bytes += queued.bytes;
             self.queue.push_back(queued.clone());
-        } else {
+        } else if self.is_up() || !self.is_own {
             self.dropped += 1;
         }
     }

@@ -422,6 +422,8 @@ fn a_node_that_dials_itself_recognises_itself_in_either_form() {
         });
         assert_eq!(own, Some(true));
         assert!(!node.members().is_starting, "it does not wait for itself");
+        node.send(push_hint(20));
+        assert_eq!(node.stats().peers[0].dropped, 0, "it misses no frame of its own");
         // Another node has the same id.
         node.accepted(5, REMOTE, 0);
         let secret = secret.and_then(Secret::new);
