@@ -1,4 +1,4 @@
-//! Maintenance: the work on stored data that no client waits for. Its jobs share one thread and one budget, and reach the
+//! Maintenance: background work on stored data. Its jobs share one thread and one budget, and reach the
 //! database through [queries](queen_storage::queries) like everybody else.
 //!
 //! | job | does |

@@ -1,4 +1,4 @@
-//! The thread `queen-maintain`. It is not pinned, and no client waits for it.
+//! The thread `queen-maintain`. It is not pinned.
 
 use std::{future::Future, rc::Rc, time::Instant};
 

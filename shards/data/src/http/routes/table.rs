@@ -112,8 +112,8 @@ routes! {
     Requests "requests" Ephemeral Post ["/api/v1/ephemeral/requests"], body REQUESTS,
         => requests(call), role ReadWrite, audit No, quota Produce, rights [Parts] as "Write on the queue of each request",
         answer Text(&["application/x-ndjson"]), 200 "";
-    /// Acknowledges, pushes and pops in one call, in this order. A malformed body is refused as a whole. Otherwise each
-    /// part succeeds or fails on its own.
+    /// Acknowledges, pushes and pops in one call. A malformed body is refused as a whole. Otherwise each part
+    /// succeeds or fails on its own.
     Exchange "exchange" Ephemeral Post ["/api/v1/ephemeral/exchange"], body EXCHANGE,
         waits WaitingExchange "exchange_wait",
         => exchange(call), role ReadWrite, audit No, quota Both, rights [Parts] as "what each of its parts needs",

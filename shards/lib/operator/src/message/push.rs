@@ -40,8 +40,8 @@ const INBOX_PREFIX: &str = "_inbox.";
 /// JSON, which is stored byte for byte, or with --text any text. A queue that does not exist is created: durable, unless
 /// --ephemeral is given. A push to the replyTo of a request is its reply.
 ///
-/// A durable push that gets no answer is repeated, and stores nothing twice. At a full queue it waits for room, and fails
-/// if the queue takes no message for as long as --timeout.
+/// A durable push that gets no answer is repeated if the queue's deduplication window is long enough to store nothing
+/// twice. At a full queue it waits for room, and fails if the queue takes no message for as long as --timeout.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Push {
     /// The queue
