@@ -34,7 +34,7 @@ from kafka_rights import (
     list_rules,
     remove_rules,
 )
-from kafka_wire import Code, fetch_request, fetched, ok, produce_request, produced, request
+from kafka_wire import Code, fetch_request, fetched, new_topic, ok, produce_request, produced, request
 from users import OPERATOR_KEY, Operator
 
 INVALID = Code.INVALID_REQUEST
@@ -90,12 +90,18 @@ def test_filters_select_rules_as_in_kafka(site, tmp_path):
         wait_for_audit(tmp_path, action, "done", "QUEEN_OPERATOR_KEY", 'Allow User:test Read on Group "orders"')
 
 
-def test_a_refused_change_of_configs_or_partitions_is_audited_unless_it_only_validates(site, tmp_path):
+def test_a_new_topic_is_audited(site, tmp_path):
+    site.admin.ask(request("CreateTopics", topics=[new_topic("orders")], timeout_ms=60_000))
+    wait_for_audit(tmp_path, '"CreateTopics"', "done", "orders")
+
+
+def test_a_refused_change_of_topics_is_audited_unless_it_only_validates(site, tmp_path):
     for name, validate_only in ("dry-run", True), ("orders", False):
         resources = [{"resource_type": 2, "resource_name": name, "configs": []}]
         changes = {
             "AlterConfigs": {"resources": resources},
             "IncrementalAlterConfigs": {"resources": resources},
+            "CreateTopics": {"topics": [new_topic(name)], "timeout_ms": 60_000},
             "CreatePartitions": {"topics": [{"name": name, "count": 5, "assignments": None}], "timeout_ms": 60_000},
         }
         for action, fields in changes.items():

@@ -25,7 +25,9 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a
             check_change(call, place, repeated.contains(topic.name))?;
             create_topic(call, topic, request.validate_only).await
         };
-        created.await.unwrap_or_else(|error| ResponseTopic {
+        let created =
+            created.await.inspect_err(|error| call.audit_refusal(place, topic.name, request.validate_only, error));
+        created.unwrap_or_else(|error| ResponseTopic {
             name: topic.name.into(),
             error_code: error.code,
             error_message: error.message,
@@ -57,6 +59,7 @@ async fn create_topic<'a, H: Host>(
         QueueId::default()
     } else {
         let id = create(call, name, options.clone()).await?.ok_or_else(exists)?;
+        call.audit(name, ErrorCode::NONE);
         call.warn_of_ignored_configs(name, &options);
         id
     };
