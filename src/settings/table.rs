@@ -779,8 +779,8 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_EPHEMERAL_BURST",
         Unset::Derived("twice the rate"),
         Kind::OptionalInteger { min: 1, max: 2_000_000_000, field: field!(ephemeral.burst) },
-        "How many ephemeral messages a tenant may push at once. A single larger push is accepted too, and later ones \
-         are refused until the rate has caught up.",
+        "How many ephemeral messages a tenant may push at once. While all of that is unused, a larger push is accepted \
+         too. Later ones are refused until the rate has caught up.",
     )
     .with_unit("messages"),
     setting(

@@ -68,7 +68,7 @@ api         the published Rust client's own tests on both databases, also with b
             and thousands of generated requests, valid and not, whose answers /openapi.json has to describe
 operator    the long tests of the commands of queen: completions in their shells, the man page, and restores of a release's
             directory
-page        the live page in Chromium, also beside an older release
+page        the dashboard in Chromium, also beside an older release
 boards      the alerts under promtool, and every query of the Grafana board in a real Prometheus (a minute)
 package     ./release, and its deb and tar file in a clean Debian, under systemd and under runc; and cargo install --git of the
             last commit. Needs root and Debian (within an hour)

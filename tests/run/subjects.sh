@@ -12,7 +12,7 @@ kafka      the Kafka port, with the cases that also run against the facade
 facade     queen-kafka, alone and as the broker's child
 access     users, rules, tokens, roles, tenants and TLS
 clients    our own and the published clients of the HTTP API, and the examples
-operator   the command, the doctor, the live page, health, metrics and deployment files
+operator   the command, the doctor, the dashboard, health, metrics and deployment files
 http       the HTTP API as a whole: parsers, hostile input, limits and memory
 runtime    executors, drivers and lanes
 tools      loadgen, the benchmarks' scripts and the helpers of tests

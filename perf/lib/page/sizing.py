@@ -84,7 +84,7 @@ def page(results: Results) -> Iterator[str]:
     - The broker is not part of a cluster here, so no request is forwarded.
 
     To keep a latency SLA, stay below half of such a rate, and measure your own load with [`loadgen`](loadgen.md).
-    The [live page](page.md) shows the load of each shard and role.
+    The [dashboard](page.md) shows the load of each shard and role.
 
     ## Beyond that
 

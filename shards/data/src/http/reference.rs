@@ -294,7 +294,7 @@ const FAMILIES: &[Family] = &[
     },
     Family {
         file: "broker.md",
-        title: "Health, metrics and the live page",
+        title: "Health, metrics and the dashboard",
         guide: "operate/monitor.md",
         prefixes: &["/"],
     },

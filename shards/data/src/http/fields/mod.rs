@@ -678,8 +678,8 @@ pub(crate) const DURABLE_QUEUE: &[Field] = &[
     field(
         "maxWaitMs",
         Integer(0),
-        "With `view=topic` and `since`: the longest wait for new options or partitions, in milliseconds; at most \
-         30,000.",
+        "With `view=topic` and `since`: the longest wait for new topic configs or partitions, in milliseconds; at \
+         most 30,000.",
     ),
 ];
 
