@@ -170,8 +170,14 @@ impl Link<'_> {
             }
             // Before any write, which would end the link if the peer has sent its last messages and gone.
             if self.has_unread_parts {
-                ready!(self.poll_unread(cx));
-                continue;
+                if self.poll_unread(cx).is_ready() {
+                    continue;
+                }
+                // Pongs are not read while the broker converts a large message.
+                if self.slow_part.is_some() {
+                    self.outbox.excuse_silence();
+                }
+                return Poll::Pending;
             }
             let _is_written = self.output.poll_write(cx, stream, self.rembus, &self.outbox)?;
             if self.outbox.is_paused() {
