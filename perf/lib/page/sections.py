@@ -385,7 +385,6 @@ def tls_and_tokens(results: Results) -> Blocks:
     ## TLS and tokens
 
     The certificate has a P-256 key. The token is signed with HS256, and cached after its first use.
-    A token only adds work, so a lower figure with tokens is noise.
     A new connection pays for a handshake, so keep connections open. Its cost depends on the key exchange that the host's
     OpenSSL makes the client ask for: P-384 takes several times as long as X25519.
     """
