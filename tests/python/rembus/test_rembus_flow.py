@@ -269,6 +269,29 @@ async def test_a_queue_that_is_first_used_during_a_stall_gets_its_publication(st
     assert [it["data"] for it in broker.get("/api/v1/pop/queue/house%2F1?batch=9")["messages"]] == ["meanwhile", "after"]
 
 
+async def test_an_ephemeral_queue_that_is_first_used_during_an_outage_gets_its_publications(start, database):  # noqa: F811
+    broker = start(DATABASE_URL=database)
+    publisher, subscriber = await Link.open(broker), await Link.open(broker)
+    await subscribe(subscriber, "house/*")
+    await publish_acked(publisher, "once-plain", "before")
+    for queue in ("unused", "once-plain"):
+        post(broker, "ephemeral/configure", {"queue": queue, "options": {}})
+    # Until the broker no longer trusts that the topic is plain.
+    await asyncio.sleep(2)
+    server, _, name = database.rpartition("/")
+    for statement in (
+        f"ALTER DATABASE {name} ALLOW_CONNECTIONS false",
+        f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{name}'",
+    ):
+        subprocess.run(["psql", "-qX", f"{server}/postgres", "-c", statement], check=True, stdout=subprocess.DEVNULL)
+    eventually("the outage", lambda: broker.get("/health")["database"] == "disconnected")
+    for number in range(3):
+        for topic in ("unused", "once-plain", "house/1"):
+            await publish_acked(publisher, topic, number)
+        assert (await subscriber.receive_kind(PUBLICATION))[-1][-1] == number
+    assert [broker.row(queue)["depth"] for queue in ("unused", "once-plain")] == [3, 3]
+
+
 async def test_a_new_queue_joins_its_topic_and_replays_nothing_to_a_later_subscriber(broker):
     publisher, subscriber = await Link.open(broker), await Link.open(broker)
     for topic in ("busy", "idle", "subscribed"):

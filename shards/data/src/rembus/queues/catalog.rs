@@ -50,6 +50,8 @@ pub(super) enum Kind {
     },
     /// If both kinds of queues have the name, this one is meant.
     DurableQueue,
+    /// The database cannot be asked. The broker's own ephemeral queues [still can](Catalog::settle).
+    Unknown,
 }
 
 struct Entry {
@@ -121,12 +123,11 @@ impl Catalog {
         id
     }
 
-    /// Whether a topic is a queue, or may be one. While the database cannot be reached, a topic that is not cached
-    /// counts as a plain topic, so that publishing keeps working.
+    /// Whether a topic is a queue, or may be one.
     pub(crate) fn may_be_queue(&self, tenant: TenantId, topic: &str) -> bool {
         let topics = self.topics.borrow();
         let Some(entry) = topics.get(&tenant).and_then(|topics| topics.get(topic)) else {
-            return can_be_queue(topic) && self.shard.node.is_store_connected();
+            return can_be_queue(topic);
         };
         let now_ms = self.shard.clock.millis(rt::poll_started());
         if entry.is_due(now_ms) && !entry.is_wanted.replace(true) {
@@ -152,10 +153,14 @@ impl Catalog {
         let topics = self.topics.borrow();
         let entry = topics.get(tenant).and_then(|topics| topics.get(topic));
         // A durable queue is checked again before it is pushed to.
-        let is_decided = entry.is_some_and(|entry| entry.kind == Kind::DurableQueue || self.holds(entry, at_ms))
-            || self.failed_ms.get() >= Some(at_ms)
-            || !self.shard.node.is_store_connected();
-        is_decided.then(|| entry.map_or(Kind::Topic, |entry| entry.kind))
+        let known = entry.filter(|entry| entry.kind == Kind::DurableQueue || self.holds(entry, at_ms));
+        let is_unreachable = || self.failed_ms.get() >= Some(at_ms) || !self.shard.node.is_store_connected();
+        known.map(|entry| entry.kind).or_else(|| is_unreachable().then_some(Kind::Unknown))
+    }
+
+    /// Replaces [`Kind::Unknown`] by a guess: that no durable queue has the name. So publishing keeps working in an outage.
+    pub(super) async fn settle(&self, kind: Kind, tenant: TenantId, topic: &Arc<str>) -> Kind {
+        if kind == Kind::Unknown { self.local_kinds(tenant, std::slice::from_ref(topic)).await[0] } else { kind }
     }
 
     /// Has a topic looked up soon.

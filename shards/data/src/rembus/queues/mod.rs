@@ -229,6 +229,7 @@ impl Rembus {
 
     /// Delivers a publication whose topic is no durable queue.
     async fn publish(self: &Rc<Self>, kind: Kind, tenant: TenantId, submission: &Submission) {
+        let kind = self.hub().queues.catalog.settle(kind, tenant, &submission.topic).await;
         let is_new = self.hub().router.borrow_mut().note_submission(submission, self.shard.now_ms());
         // Every member knows a declared queue, so one that forwards a publication has pushed it already.
         if is_new
@@ -268,7 +269,7 @@ impl Rembus {
                     }
                 }
                 kind => {
-                    self.publish(kind.unwrap_or(Kind::Topic), name.0, &submission).await;
+                    self.publish(kind.unwrap_or(Kind::Unknown), name.0, &submission).await;
                     queues.unstored().done(&name);
                 }
             }
