@@ -205,6 +205,18 @@ def test_ranked_partitions_are_shown_with_their_names(one, other):
     assert {head["index"]: head["name"] for head in good(other.topic())["partitions"]} == {0: "b", 1: "a"}
 
 
+def test_a_watch_with_the_id_of_a_deleted_queue_does_not_find_its_successor(one):
+    old = one.create()
+    one.delete()
+    new = one.create()
+
+    def watch(queue_id):
+        return one.send("POST", "fetch", {"watch": {"queue": one.queue}, "ifQueueIds": {one.queue: queue_id}})
+
+    assert refusal(watch(old)) == (404, "queue_not_found")
+    assert good(watch(new))["queue"]["id"] == new
+
+
 def test_a_watch_ends_with_what_has_changed_or_with_the_queue(one, other, pool):
     good(one.push(one.item(0), one.item(1)))
     first = good(one.topic())

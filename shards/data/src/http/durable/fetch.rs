@@ -62,9 +62,10 @@ type Found = Result<Option<(u64, i64)>, SegmentError>;
 impl Edge {
     pub(crate) fn fetch(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let fetch = parse_fetch(call.request.body, call).map_err(ApiError::bad_request)?;
+        let queue_ids = parse_queue_ids(&fetch.queue_ids).map_err(ApiError::bad_request)?;
         if let Some(watch) = &fetch.watch {
             call.guard.waive_quota();
-            return self.watch_watermarks(call, watch, fetch.max_wait_ms);
+            return self.watch_watermarks(call, watch, queue_ids.get(&*watch.queue).copied(), fetch.max_wait_ms);
         }
         let positions = fetch.entries.iter().map(|entry| Position {
             queue: (&*entry.queue).into(),
@@ -84,7 +85,7 @@ impl Edge {
             rendered_bytes_max,
             missing_is_empty: fetch.missing_is_empty,
             is_peek: fetch.peek,
-            queue_ids: parse_queue_ids(&fetch.queue_ids).map_err(ApiError::bad_request)?,
+            queue_ids,
             shows_positions: fetch.positions,
         };
         // A search by time returns offsets, and no messages.

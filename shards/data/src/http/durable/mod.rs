@@ -338,7 +338,7 @@ impl StoreResult for Answered {
             (Plan::Configure(plan), Answer::Configured(row)) => out.reply(frame, &plan.reply(&row)),
             (Plan::Delete(queue), Answer::Deleted(existed)) => delete::write(&queue, existed, frame, out),
             (Plan::Fetch(plan), Answer::Fetched(entries)) => plan.write(&entries, frame, out),
-            (Plan::Topic(_), Answer::TopicChanges(changes)) => topics::write_json(&changes, frame, out),
+            (Plan::Topic(plan), Answer::TopicChanges(changes)) => plan.write(&changes, frame, out),
             (Plan::Topic(_), Answer::Topic(None)) => out.reply(frame, &resources::queue_not_found().into()),
             (Plan::GroupChange(plan), Answer::GroupChanged(changed)) => plan.write(&changed, frame, out),
             (Plan::Trace, Answer::Traced(id)) => out.object(frame, 201, |body| traces::append_stored(body, id)),

@@ -6,10 +6,11 @@ use std::{rc::Rc, sync::Arc};
 use queen_auth::{Operation, Resource};
 use queen_contracts::queries::reads::{ListPartitionBytes, ListTopics};
 use queen_model::{
+    id::QueueId,
     kafka::{
         group_json,
         request::TopicWait,
-        topic_json::{PartitionSize, PartitionSizes, TopicJson, TopicList, View},
+        topic_json::{PartitionSize, PartitionSizes, TopicChanges, TopicJson, TopicList, View},
         topic_tag::{TaggedTopicRequest, TopicTag},
     },
     request::Request,
@@ -26,7 +27,21 @@ use crate::http::handler::{
 };
 
 /// A request for one topic. If its wait ends early, it is sent again without a wait.
-pub(super) struct TopicPlan(TaggedTopicRequest);
+pub(super) struct TopicPlan {
+    request: TaggedTopicRequest,
+    /// With another id, the queue counts as missing.
+    id: Option<QueueId>,
+}
+
+impl TopicPlan {
+    pub(super) fn write(&self, changes: &TopicChanges, frame: &Frame, out: &mut ResponseBuffer) {
+        if self.id.is_none_or(|id| id == changes.queue.id) {
+            write_json(changes, frame, out);
+        } else {
+            out.reply(frame, &queue_not_found().into());
+        }
+    }
+}
 
 impl Edge {
     /// GET resources/queues or resources/queues/:queue, with a `view`. `None` for an unknown one: all releases then give the
@@ -64,7 +79,7 @@ impl Edge {
                     wait: TopicWait::Metadata,
                     max_wait_ms: max_wait_ms.min(WAIT_MAX_MS),
                 };
-                self.serve_topic(call, request, Route::WaitingQueue)
+                self.serve_topic(call, TopicPlan { request, id: None }, Route::WaitingQueue)
             }
             (Route::DurableQueue, "bytes") => self.partition_sizes(call),
             (Route::DurableQueue, "options") => self.serve_options(call),
@@ -78,27 +93,27 @@ impl Edge {
         self: &Rc<Self>,
         call: &Call<'_>,
         watch: &FetchWatch<'_>,
+        id: Option<QueueId>,
         max_wait_ms: u64,
     ) -> HandlerResult {
         call.guard.check(Operation::Describe, Resource::Topic(&watch.queue))?;
         let (name, since) = (Arc::from(&*watch.queue), watch.since.as_deref().and_then(TopicTag::parse));
         let request = TaggedTopicRequest { tenant: call.tenant, name, since, wait: TopicWait::Watermarks, max_wait_ms };
-        self.serve_topic(call, request, Route::WaitingFetch)
+        self.serve_topic(call, TopicPlan { request, id }, Route::WaitingFetch)
     }
 
     /// `waiting` is the route that a request counts for if it may wait.
-    fn serve_topic(self: &Rc<Self>, call: &Call<'_>, request: TaggedTopicRequest, waiting: Route) -> HandlerResult {
-        if request.max_wait_ms == 0 || request.since.is_none() || self.node.is_stopping() {
-            return Ok(call.pending(self.topic_now(TopicPlan(request))?));
+    fn serve_topic(self: &Rc<Self>, call: &Call<'_>, plan: TopicPlan, waiting: Route) -> HandlerResult {
+        if plan.request.max_wait_ms == 0 || plan.request.since.is_none() || self.node.is_stopping() {
+            return Ok(call.pending(self.topic_now(plan)?));
         }
-        let work =
-            self.ask_store_parked(call, Request::TaggedTopic(request.clone()), Plan::Topic(TopicPlan(request)))?;
+        let work = self.ask_store_parked(call, Request::TaggedTopic(plan.request.clone()), Plan::Topic(plan))?;
         Ok(call.waiting(work, waiting))
     }
 
     /// Sends a request that does not wait.
     pub(super) fn topic_now(self: &Rc<Self>, plan: TopicPlan) -> Result<Work, ApiError> {
-        let request = TaggedTopicRequest { max_wait_ms: 0, ..plan.0.clone() };
+        let request = TaggedTopicRequest { max_wait_ms: 0, ..plan.request.clone() };
         Ok(Work::Stored(self.ask_store(Request::TaggedTopic(request), Plan::Topic(plan))?))
     }
 
