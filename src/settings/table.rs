@@ -1275,7 +1275,7 @@ pub(super) const TABLE: &[Setting] = &[
         "JWT_SKIP_PATHS",
         Unset::Value("/health,/metrics/prometheus,/metrics,/"),
         Kind::Paths(field!(jwt.skip_paths)),
-        "The exact paths that need no token, separated by commas. `/livez`, `/readyz` and the dashboard's files never do.",
+        "The exact paths that need no token, separated by commas. Keep `/` for the dashboard. `/livez`, `/readyz` and the files in `/page/` never need one.",
     ),
     setting(
         "LOG_LEVEL",

@@ -32,7 +32,7 @@ use super::{
 };
 use crate::{net::tenant::ConnectionTenant, slow::Cause};
 
-/// The maximum number of partitions in the fetch sessions of a shard, and the memory of each.
+/// What each shard adds to the broker's limit on partitions in fetch sessions, and the memory of each.
 const SESSION_PARTITIONS_MAX: usize = 1_000_000;
 const SESSION_PARTITION_BYTES: usize = 64;
 
