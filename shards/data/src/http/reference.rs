@@ -355,7 +355,7 @@ fn index_page() -> String {
          - The response header `x-queen-ignored` names unknown members and parameters, and queue options that have no \
          effect. On a GET, it names an unknown parameter only if that looks like a misspelling. Some routes, such as \
          those for users and quotas, refuse unknown members with 400.\n\
-         - An error has a body with `error` for people and `code` for programs. [Errors](../errors.md) lists the codes and \
+         - An error has `code` for programs, and `error` or `detail` for people. [Errors](../errors.md) lists the codes and \
          their statuses.\n\
          - Roles apply only if [tokens](../../operate/access.md) or users are turned on. \
          The paths in `JWT_SKIP_PATHS` need no token. With tenants, `/api/v1/system/` and `/internal/` are for \

@@ -142,7 +142,7 @@ pub(crate) const REQUESTS: &[Field] = &[
 
 /// The body of an exchange.
 pub(crate) const EXCHANGE: &[Field] = &[
-    field("acks", Object(ACK), "Messages to acknowledge, as in an ack."),
+    field("acks", Object(ACK), "As in an ack."),
     field("pushes", Objects(PUSH), "Messages to push, as in a push."),
     field("pop", Object(POP), "Messages to pop, as in the query of a pop."),
 ];
@@ -157,13 +157,9 @@ const EPHEMERAL_OPTIONS: Kind = Object(&[
     field(
         "maxBytes",
         Integer(0),
-        "The queue's capacity in payload bytes; `QUEEN_EPHEMERAL_QUEUE_MAX_BYTES` by default and at most.",
+        "The queue's capacity in payload bytes on each broker; `QUEEN_EPHEMERAL_QUEUE_MAX_BYTES` by default and at most.",
     ),
-    field(
-        "maxLength",
-        Integer(0),
-        "Its capacity in messages; `QUEEN_EPHEMERAL_QUEUE_MAX_LENGTH` by default and at most.",
-    ),
+    field("maxLength", Integer(0), "The same in messages; `QUEEN_EPHEMERAL_QUEUE_MAX_LENGTH` by default and at most."),
     field("policy", Word(&["reject", "dropOldest"]), "What happens to a push that exceeds either limit."),
     field("ttlSeconds", Integer(0), "The age at which a message is dropped; 0 keeps it."),
     field("leaseSeconds", Integer(0), "How long a message waits for its ack before it comes back."),
@@ -467,7 +463,7 @@ pub(crate) const TRANSACTION: &[Field] = &[
                     field(
                         "transactionId",
                         Text,
-                        "A duplicate of a stored message rolls the transaction back, unless this is a retry of the same request.",
+                        "A duplicate within `dedupWindowSeconds` rolls the transaction back, unless this is a retry of the same request.",
                     ),
                     field("traceId", Text, "A UUID that comes back with the message."),
                     HEADERS,
@@ -606,7 +602,7 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
             field(
                 "retentionBytes",
                 Integer(0),
-                "A size limit in bytes for each partition. Above it the oldest messages are deleted, even unread ones. The default is 0, for no limit.",
+                "Each partition's size limit in bytes. Above it the oldest messages are deleted, even unread ones. 0, the default, is no limit.",
             ),
             SLA,
             field(
@@ -651,7 +647,7 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
             field(
                 "kafkaWidth",
                 Integer(1),
-                "The number of partitions for Kafka's clients, at most 100,000. A lower one than before has no effect.",
+                "The number of partitions for Kafka's clients, at most 100,000. It has no effect if it is lower than before, or the queue is `ranked`.",
             ),
             field("kafkaFirstWidth", Integer(1), "The same, but only if the queue has no partition count yet."),
             field(
@@ -763,11 +759,7 @@ pub(crate) const CHANGED: &[Field] = &[required(
 /// The query of the durable listing.
 pub(crate) const DURABLE_QUEUES: &[Field] = &[
     field("stats", Text, "`cached` leaves out the `segments` of each queue."),
-    field(
-        "after",
-        Text,
-        "Where the page begins. A list that is too long for one response has it in the header `Link`.",
-    ),
+    field("after", Text, "Where the page begins, from the `Link` header of a list that was too long."),
     field(
         "view",
         Word(&["topic", "offsets", "groups"]),
@@ -870,11 +862,6 @@ pub(crate) const QUEUE_STATUSES: &[Field] = &[
 ];
 
 const LETTER_GROUP: Field = field("consumerGroup", Text, "Only dead letters of this consumer group.");
-const LETTER_LIMIT: Field = field(
-    "limit",
-    Integer(1),
-    "Stops after this many dead letters; all that match by default. A redrive never splits the dead letters of one message.",
-);
 
 /// The query of the list of dead letters.
 pub(crate) const LETTERS: &[Field] = &[
@@ -915,7 +902,11 @@ pub(crate) const REDRIVE: &[Field] = &[
     ),
     field("toQueue", Text, "The queue to put them into; the one that they are from by default."),
     field("groupOnly", Boolean, "Whether only `consumerGroup` gets them again."),
-    LETTER_LIMIT,
+    field(
+        "limit",
+        Integer(1),
+        "Stops after this many dead letters; all that match by default. It never splits those of one message.",
+    ),
 ];
 
 /// The query of a deletion of dead letters.
@@ -925,7 +916,7 @@ pub(crate) const DELETE_LETTERS: &[Field] = &[
     DURABLE_GROUP_ALIAS,
     field("partition", Text, "Only dead letters of this partition."),
     field("ids", Text, "Only dead letters with these ids, separated by commas, at most 500."),
-    LETTER_LIMIT,
+    field("limit", Integer(1), "Stops after this many dead letters; all that match by default."),
 ];
 
 /// The query of the list of messages.

@@ -69,8 +69,8 @@ pub(crate) const STREAM_CYCLE: &[Field] = &[
     field(
         "release_lease",
         Boolean,
-        "True, the default, completes all leased messages and ends the lease. False keeps it, and completes `count` \
-         of them, but stops at the last of those that has `ack.transactionId`.",
+        "True, the default, completes all leased messages and ends the lease. False keeps it, needs `count`, and \
+         completes the messages up to `ack.transactionId`, or else `count` of them.",
     ),
 ];
 

@@ -266,18 +266,19 @@ routes! {
         answer Json(&topics::CHANGED), 200 r#"{"safeTime":"2026-11-30T05:41:44.750000Z","safeTimeDegraded":false,"entries":[]}"#;
     /// Lists the queues.
     DurableQueues "durable_queues" Durable Read ["/api/v1/resources/queues"], query DURABLE_QUEUES,
-        => read_resource(call), role Read, audit No, quota No, rights [Filter(Describe)],
+        => read_resource(call), role Read, audit No, quota No, rights [Filter(Describe)]
+        as "Describe on `group` if given; it leaves out the groups and queues without Describe",
         answer Json(&queues::QUEUES), 200 r#"{"queues":[],"kvRows":0,"kvBytes":0,"timerRows":0,"timerBytes":0}"#;
     /// Counts the messages that a consumer group has yet to consume.
     DurableDepth "durable_depth" Durable Read ["/api/v1/resources/queues/:queue/depth"], query DURABLE_DEPTH,
         => read_resource(call), role Read, audit No, quota No, rights [Queue(Describe), Group(Describe)]
         as "Describe on the queue, and on the group if one is named",
         answer Json(&queues::DEPTH), 200 r#"{"queue":"orders","group":"billing","pending":0,"partitionsPending":0,"conflation":false,"effectivePending":0,"partitions":[]}"#;
-    /// Lists the namespaces of the queues.
+    /// Lists the queues' namespaces.
     Namespaces "namespaces" Durable Read ["/api/v1/resources/namespaces"],
         => read_resource(call), role Read, audit No, quota No, rights [Filter(Describe)],
         answer Json(&queues::NAMESPACES), 200 r#"{"namespaces":[]}"#;
-    /// Lists the tasks of the queues.
+    /// Lists the queues' tasks.
     Tasks "tasks" Durable Read ["/api/v1/resources/tasks"],
         => read_resource(call), role Read, audit No, quota No, rights [Filter(Describe)],
         answer Json(&queues::TASKS), 200 r#"{"tasks":[]}"#;
@@ -287,7 +288,8 @@ routes! {
         answer Json(&status::OVERVIEW), 200 r#"{"queues":0,"partitions":0,"namespaces":0,"tasks":0,"messages":{"total":0,"pending":0,"processing":0,"completed":0,"failed":null,"deadLetter":0},"lag":{"time":{"avg":0,"min":0,"max":0,"median":0},"offset":{"avg":0,"min":0,"max":0,"median":0}},"throughput":{"ingestedPerSecond":0,"processedPerSecond":0},"statsAge":0,"timestamp":"2026-11-30T05:41:44.750Z"}"#;
     /// Lists partitions, and how far their consumers are behind.
     Partitions "partitions" Durable Read ["/api/v1/resources/partitions"], query PARTITIONS,
-        => read_resource(call), role Read, audit No, quota No, rights [Filter(Describe)],
+        => read_resource(call), role Read, audit No, quota No, rights [Filter(Describe)]
+        as "Describe on `queue` if given; it leaves out the queues without Describe",
         answer Json(&queues::PARTITIONS), 200 r#"{"partitions":[]}"#;
     /// Lists the consumer groups of each durable queue, and how far they are behind. The header `Link` has the next
     /// page.
@@ -320,7 +322,7 @@ routes! {
         => seek_consumer_group(call), role ReadWrite, audit Line, quota No, rights [Queue(Read), Group(Read)],
         errors [404] SEEK,
         answer Json(&groups::MOVED), 200 r#"{"success":true,"consumerGroup":"billing","queueName":"orders","partitionsUpdated":3,"seekToEnd":false,"targetTimestamp":"2026-11-30T05:00:00Z"}"#;
-    /// Lists the live leases of a queue, the oldest first, and who has taken each at any broker of the cluster.
+    /// Lists a queue's live leases, the oldest first, with their holders at any broker, where known.
     Leases "leases" Durable Read ["/api/v1/resources/queues/:queue/leases"], query LEASES, tags [OfPage],
         => list_leases(call), role Read, audit No, quota No, rights [Queue(Describe), Group(Describe), Clearance]
         as "Describe on the queue, and on the group if one is named; it leaves out the groups without Describe",
@@ -345,7 +347,7 @@ routes! {
     RecordTrace "trace" Durable Post ["/api/v1/traces"], body TRACE,
         => record_trace(call), role ReadWrite, audit No, quota No, rights [Partition(Write)],
         answer Json(&messages::TRACE_RECORDED), 201 r#"{"success":true,"traceId":"01a22c71-883a-7e60-b423-f19a512e55f3"}"#;
-    /// Lists the names of traces, newest first.
+    /// Lists the names of the latest 10,000 traces, newest first.
     TraceNames "trace_names" Durable Read ["/api/v1/traces/names"], query PAGE,
         => traces(call), role Read, audit No, quota No, rights [Filter(Read)],
         answer Json(&messages::TRACE_NAMES), 200 r#"{"trace_names":[{"trace_name":"checkout","trace_count":2,"message_count":1,"last_seen":"2026-11-30T05:41:44.750Z"}],"total":1,"pagination":{"limit":50,"offset":0}}"#;
@@ -382,7 +384,8 @@ routes! {
         answer Json(&status::REFRESHED), 200 r#"{"engine":"segments","queuesUpdated":0,"segPartitions":0,"namespaces":{"namespacesUpdated":0},"tasks":{"tasksUpdated":0},"system":{"systemUpdated":0},"refreshedAt":"2026-11-30T05:41:44.750Z"}"#;
     /// Lists dead letters, the newest first.
     Letters "dlq" Durable Read ["/api/v1/dlq"], query LETTERS,
-        => letters(call), role Read, audit No, quota No, rights [Filter(Read)],
+        => letters(call), role Read, audit No, quota No, rights [Filter(Read)]
+        as "Read on `queue` if given; it leaves out the queues without Read",
         answer Json(&messages::LETTERS), 200 r#"{"messages":[{"id":"01a22c74-1c0e-7b3a-9c55-6a1f0f6f7f10","transactionId":"order-8","partitionId":"01a22c71-876f-7782-b533-e4d9568608bb","queue":"orders","partition":"eu","consumerGroup":"billing","errorMessage":"no such customer","retryCount":3,"data":{"order":8},"producerSub":null,"createdAt":"2026-11-30T05:44:44.750Z","failedAt":"2026-11-30T05:44:44.750Z"}],"pagination":{"limit":100,"offset":0,"next":null},"total":1}"#;
     /// Counts a queue's dead letters by error. It stops after 2 seconds, and then `next` leads to the rest.
     LetterErrors "dlq_errors" Durable Read ["/api/v1/dlq/errors"], query LETTER_ERRORS, tags [OfPage],
@@ -401,7 +404,8 @@ routes! {
         answer Json(&messages::REDRIVEN), 200 r#"{"queue":"orders","redriven":3,"remaining":0}"#;
     /// Lists messages, the newest first.
     Messages "messages" Durable Read ["/api/v1/messages"], query MESSAGES,
-        => messages(call, out), role Read, audit No, quota No, rights [Filter(Read)],
+        => messages(call, out), role Read, audit No, quota No, rights [Filter(Read)]
+        as "Read on `queue` if given; it leaves out the queues without Read",
         answer Json(&messages::MESSAGES), 200 r#"{"messages":[],"mode":{"type":"none","hasQueueMode":false,"busGroupsCount":0},"total":0,"more":false}"#;
     /// Shows a message, and its status in each group.
     Message "message" Durable Read ["/api/v1/messages/:partition/:transaction"], query PAYLOADS,
@@ -629,7 +633,7 @@ routes! {
     Status "status" Node Read ["/status"],
         => report(call), role Read, audit No, quota No, rights [],
         answer Json(&node::STATUS), 200 "";
-    /// Shows this broker's totals as JSON: requests, messages, memory and CPU time. Its Kafka ports are not counted. By
+    /// Shows this broker's totals as JSON: memory, CPU time, and the requests and messages outside its Kafka ports. By
     /// default it is in `JWT_SKIP_PATHS`, and needs no token.
     Metrics "metrics" Node Read ["/metrics"],
         => report(call), role Read, audit No, quota No, rights [],
