@@ -180,8 +180,8 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes",
         1_024..=17_592_186_044_416,
         http.max_unsent_bytes,
-        "Memory for responses that clients have not read yet; beyond that, 503 `overloaded`, and leased messages \
-         return to their queues. The default shrinks under a memory limit."
+        "Memory for responses that clients have not read yet; beyond that, HTTP gets 503 `overloaded`, and leased \
+         messages return to their queues. The default shrinks under a memory limit."
     ),
     integer!(
         "QUEEN_HTTP_MAX_ANSWER_BYTES",
@@ -252,8 +252,8 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_TENANCY_HEADER",
         Unset::Value("false"),
         Kind::Boolean(field!(http.tenancy_header)),
-        "Whether multi-tenancy is on. The token names the tenant if tokens are required, otherwise the header \
-         `x-queen-tenant` does, with a UUID.",
+        "Whether multi-tenancy is on. The credential names the tenant. For operators, or without authentication, the \
+         header `x-queen-tenant` does, with a UUID.",
     ),
     setting(
         "QUEEN_ALLOWED_ORIGINS",
@@ -311,8 +311,8 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_COUNT_IOWAIT",
         Unset::Value("false"),
         Kind::Boolean(field!(cores.counts_iowait)),
-        "Whether idle shards count as iowait, as they always do before Linux 6.15. On some machines that keeps the \
-         CPU frequency higher.",
+        "Whether idle shards on io_uring count as iowait, as they always do before Linux 6.15. On some machines that \
+         keeps the CPU frequency higher.",
     ),
     setting(
         "QUEEN_DATA_DIR",
@@ -405,13 +405,13 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_PG_PREPARE",
         Unset::Derived("detected for each connection"),
         Kind::OptionalBoolean(field!(storage.named_statements)),
-        "Whether statements are prepared by name. That does not work behind a pooler that hands out connections per transaction.",
+        "Whether statements are prepared by name. Some transaction-mode poolers do not support that.",
     ),
     setting(
         "QUEEN_APPLY_SCHEMA",
         Unset::Value("true"),
         Kind::Boolean(field!(storage.apply_schema)),
-        "Whether to create and migrate the schema; false only checks its version.",
+        "Whether to create and migrate PostgreSQL's schema; false only checks its version.",
     ),
     setting(
         "QUEEN_STORE_FEATURES",
@@ -622,7 +622,7 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes",
         0..=17_592_186_044_416,
         storage.pg_body_group_bytes,
-        "The size from which a commit's messages go into a body table on PostgreSQL. Smaller commits store them \
+        "The size from which a commit's bodies of 1,536 bytes or more go into a body table on PostgreSQL. Others stay \
          inline, which is faster, but they pass through the WAL again when they are removed."
     ),
     setting(
@@ -772,7 +772,7 @@ pub(super) const TABLE: &[Setting] = &[
         "messages/s",
         0..=1_000_000_000,
         ephemeral.rate,
-        "How many ephemeral messages a tenant may push per second through this broker; beyond that, 429 \
+        "How many ephemeral messages a tenant may push per second to this broker over HTTP; beyond that, 429 \
          `rate_limited`. 0 is no limit. A rate in the tenant's grant replaces this and the burst."
     ),
     setting(
@@ -828,14 +828,14 @@ pub(super) const TABLE: &[Setting] = &[
         Unset::Derived("none"),
         Kind::Secret(field!(mesh.secret)),
         "The secret that peers authenticate with, the same on all brokers. Without it there is no authentication, and \
-         each broker serves its ephemeral queues alone. SIGHUP reloads its file. It is never shown.",
+         each broker serves its ephemeral queues alone. SIGHUP reloads its file; never shown.",
     ),
     setting(
         "QUEEN_SYNC_SECRET_PREVIOUS",
         Unset::Derived("none"),
         Kind::PreviousSecret(field!(mesh.previous_secret)),
         "The previous QUEEN_SYNC_SECRET, which is still accepted during a rotation. SIGHUP reloads its file, which \
-         may be empty. It is never shown.",
+         may be empty; never shown.",
     ),
     setting(
         "QUEEN_MESH_LEGACY_HELLO",
@@ -927,7 +927,7 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_REMBUS_LOOPBACK_OPEN",
         Unset::Value("false"),
         Kind::Boolean(field!(rembus.loopback_open)),
-        "Whether Rembus components on the broker's own machine are exempt from that proof.",
+        "Whether Rembus components on loopback or the Unix socket are exempt from that proof.",
     ),
     setting(
         "QUEEN_REMBUS_PIN",
@@ -1221,7 +1221,7 @@ pub(super) const TABLE: &[Setting] = &[
         "JWT_ENABLED",
         Unset::Value("false"),
         Kind::Boolean(field!(jwt.enabled)),
-        "Whether requests need a token. What its roles do not allow gets 403 `forbidden`.",
+        "Whether requests need a token. What it does not allow gets 403 `forbidden`.",
     ),
     setting(
         "JWT_SECRET",

@@ -42,10 +42,10 @@ struct Row {
 }
 
 codes! {
-    /// The request line, a header, the query or the body is invalid. Ephemeral queues, keys, locks and timers have
-    /// their own codes for the last two.
+    /// The request line, a header, the query or the body is invalid. Ephemeral queues, keys, locks and timers mostly
+    /// have their own codes.
     BadRequest 400 "bad_request" None;
-    /// The body or query of an ephemeral request is malformed, or one of its fields is missing or out of range.
+    /// The body or query of an ephemeral request is malformed, or a field is missing or out of range.
     EphemeralBadRequest 400 "ephemeral_bad_request" None;
     /// The binary body of a push or a transaction is malformed, or has an invalid message. Nothing was stored.
     BadBody 400 "bad_body" None;
@@ -169,8 +169,8 @@ codes! {
     /// Signing keys cannot be fetched, or users and rules are not loaded yet. Also if the store or a peer has users and
     /// this broker lacks `QUEEN_USERS`.
     AuthUnavailable 503 "auth_unavailable" Some(1);
-    /// The database or the bucket is unreachable or too slow, or the disk is full. A write may have been stored all the
-    /// same.
+    /// The database or the bucket is unreachable or too slow, the disk is full, or an encryption key is missing. A
+    /// write may have been stored all the same.
     StoreUnavailable 503 "store_unavailable" Some(1);
     /// The store did not serve a call on keys. `reason` says why.
     KvUnavailable 503 "kv_unavailable" Some(1);

@@ -135,7 +135,7 @@ fn edge_families(page: &mut Page, node: &Node, shards: &[Observation]) {
         );
         page.single(
             "queen_tls_handshakes_failed_total",
-            "TLS connections that ended before the handshake was complete.",
+            "Connections to the HTTP port that ended during the TLS handshake.",
             total(shards, |shard| shard.counters.failed_handshakes),
         );
     }
@@ -490,7 +490,7 @@ fn shard_families(page: &mut Page, shards: &[Observation]) {
     count("queen_shard_parked_pops", "Ephemeral pops waiting on the shard.", |s| s.engine.parked);
     count(
         "queen_shard_waiting_connections",
-        "Connections whose pop or request is waiting, on this shard or another.",
+        "Waiting pops, fetches, acquires and requests, by the receiving shard.",
         |s| s.waiting,
     );
     count("queen_shard_queues", "Ephemeral queues of the shard.", |s| s.engine.queues);
