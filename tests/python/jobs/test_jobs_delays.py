@@ -75,6 +75,20 @@ def test_a_plain_retry_and_an_expired_lease_have_no_delay_and_a_delay_is_no_deli
     assert jobs.ok("GET", f"dlq?queue={QUEUE}")["total"] == 0
 
 
+def test_after_an_expiry_a_last_attempt_shares_its_pop_with_no_other_partition(job_store):
+    jobs = start(job_store)
+    jobs.configure(deliveryLimit=2)
+    for name in ("one", "other"):
+        jobs.push(name, partition=name)
+    assert len(jobs.pop(batch=9, partitions=2, leaseSeconds=1)) == 2
+    [fatal] = jobs.await_pop(batch=9, partitions=2, leaseSeconds=1)
+    [harmless] = jobs.await_pop(batch=9, partitions=2)
+    jobs.ack(harmless)
+    eventually("a dead letter", lambda: not jobs.pop() and jobs.ok("GET", f"dlq?queue={QUEUE}")["total"])
+    letters = jobs.ok("GET", f"dlq?queue={QUEUE}")["messages"]
+    assert [letter["transactionId"] for letter in letters] == [fatal["transactionId"]]
+
+
 def test_an_ack_names_its_own_delay_whatever_the_options_are(job_store):
     jobs = start(job_store)
     jobs.push("a")

@@ -34,6 +34,8 @@ pub(crate) struct Claim {
     pub(crate) slices: Vec<Slice>,
     pub(crate) messages: u64,
     pub(crate) bytes: usize,
+    /// Whether the pop may take nothing else. An expired lease does not tell which of a pop's messages was the cause.
+    pub(crate) is_alone: bool,
     /// What else it has found, if leases are per message.
     pub(crate) picks: Option<Box<Picks>>,
 }
@@ -197,6 +199,7 @@ impl<T: Copy> Log<T> {
             slices: Vec::new(),
             messages,
             bytes: 0,
+            is_alone: false,
             picks: None,
         };
         self.claim(key, options, vec![claim]);

@@ -79,7 +79,7 @@ const METADATA_BYTES_MIN: usize = 8 * 1024 * 1024;
 impl PopBudget {
     /// Whether the pop takes nothing after a claim, however few messages it has.
     fn ends_with(&self, claim: &Claim) -> bool {
-        claim.picks.as_ref().is_some_and(|picks| picks.is_alone || self.leasing == Leasing::ByQueueSingly)
+        claim.is_alone || claim.picks.is_some() && self.leasing == Leasing::ByQueueSingly
     }
 
     fn is_left(&self) -> bool {
@@ -440,6 +440,7 @@ impl<T: Copy> Log<T> {
             slices,
             messages,
             bytes,
+            is_alone: allowance == Some(Allowance::Offsets(1)),
             picks: None,
         })
     }
@@ -464,7 +465,7 @@ impl<T: Copy> Log<T> {
             return CandidateCheck::Pending;
         };
         if let (Some(first), Some(last)) = (slices.first(), slices.last()) {
-            let (next, end, picks) = (first.from, last.to, Some(Box::new(picks)));
+            let (next, end) = (first.from, last.to);
             let messages = slices.iter().map(|slice| slice.to - slice.from).sum();
             return CandidateCheck::Claim(Claim {
                 group,
@@ -475,7 +476,8 @@ impl<T: Copy> Log<T> {
                 slices,
                 messages,
                 bytes,
-                picks,
+                is_alone: picks.is_alone,
+                picks: Some(Box::new(picks)),
             });
         }
         match obstacle {
