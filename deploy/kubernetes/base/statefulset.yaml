@@ -19,7 +19,7 @@ spec:
       automountServiceAccountToken: false
       # Such variables as QUEEN_PORT and QUEEN_SERVICE_HOST would look like misspelt settings.
       enableServiceLinks: false
-      # Longer than QUEEN_DRAIN_MS and QUEEN_SHUTDOWN_GRACE_MS together.
+      # Longer than QUEEN_DRAIN_MS plus one and a half times QUEEN_SHUTDOWN_GRACE_MS.
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true

@@ -113,5 +113,6 @@ def test_each_pod_has_its_own_ids_and_address_and_knows_all_others():
         assert settings["QUEEN_MESH_PEERS"].split(",") == hosts
     ports = {port["name"]: str(port["containerPort"]) for port in container["ports"]}
     assert ports == {"http": settings["PORT"], "mesh": settings["QUEEN_MESH_PORT"], "kafka": "9092"}
-    stop_ms = int(settings["QUEEN_DRAIN_MS"]) + int(settings["QUEEN_SHUTDOWN_GRACE_MS"])
+    # Leaving the Kafka cluster may take half a grace period of its own.
+    stop_ms = int(settings["QUEEN_DRAIN_MS"]) + 1.5 * int(settings["QUEEN_SHUTDOWN_GRACE_MS"])
     assert stop_ms < 1000 * brokers["template"]["spec"]["terminationGracePeriodSeconds"]
