@@ -57,15 +57,18 @@ async def test_twenty_published_workers_hold_jobs_of_one_partition_at_once(lease
 
 
 @pytest.mark.full
-async def test_twenty_published_workers_do_400_jobs_of_100_ms(parallel, time_factor, record_property):
+async def test_twenty_published_workers_all_hold_a_job_of_one_partition_at_once(parallel):
     parallel.push_many(400)
+    all_busy = asyncio.Barrier(20)
+
+    async def work(_):
+        await asyncio.wait_for(all_busy.wait(), TIMEOUT_S)
+
     async with contextlib.AsyncExitStack() as stack:
         # One client with twenty connections needs twice the CPU time.
         clients = [await stack.enter_async_context(connect(parallel)) for _ in range(20)]
-        started = time.monotonic()
-        await asyncio.gather(*(it.queue(parallel.queue).each().limit(20).consume(lambda _: asyncio.sleep(0.1)) for it in clients))
-        record_property("seconds", took_s := time.monotonic() - started)
-    assert parallel.pending() == 0 and took_s < 3 * time_factor
+        await asyncio.gather(*(it.queue(parallel.queue).each().limit(20).consume(work) for it in clients))
+    assert parallel.pending() == 0 and parallel.letters() == []
 
 
 async def test_a_failure_in_a_batch_of_the_published_client_strands_no_job(parallel):
