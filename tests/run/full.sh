@@ -33,7 +33,7 @@ list_parts() {
     cat <<'LIST'
 long        the Rust tests of --all with their long sizes, counts and numbers of seeds (twenty minutes)
 timed       the tests that state upper bounds on time, one at a time and with those bounds enforced, and the CPU time of the
-            longest poll under large requests; needs a quiet machine, Go 1.21 or newer and micromamba
+            longest poll under large requests; needs a quiet machine, Go 1.21 or newer and micromamba (40 minutes)
 pauses      the end-to-end tests in Rust and kills under load, with brokers that pause wherever they can (ten minutes)
 shards      the end-to-end tests in Rust, with 64 shards in each broker
 simulation  50 million operations of the ephemeral engine against its model, 10,000 simulated runs each of one, two and
@@ -191,6 +191,7 @@ full_timed() {
     need_packages xfsprogs
     need_browser
     need_kafka_clients
+    need_rembus_broker
     need_seaweedfs
     python_tests -rfEs -m timed tests/python
 }
@@ -367,9 +368,8 @@ full_package() {
 }
 
 full_rembus() {
+    need_rembus_broker
     build_all
-    # Brokers of the published package keep their tables in a DuckLake, and would download its extension.
-    "$PYTHON" -m pip install --quiet --disable-pip-version-check duckdb==1.5.5 duckdb-extension-ducklake==1.5.5
     long_python_tests rembus --timeout 0 -n 4
 }
 

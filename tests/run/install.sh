@@ -86,6 +86,11 @@ need_browser() {
     "$PYTHON" -m pip install --quiet --disable-pip-version-check "playwright==1.*"
 }
 
+# Brokers of the published package keep their tables in a DuckLake, and would download its extension.
+need_rembus_broker() {
+    "$PYTHON" -m pip install --quiet --disable-pip-version-check duckdb==1.5.5 duckdb-extension-ducklake==1.5.5
+}
+
 need_kafka_clients() {
     # From 1.21 on, Go fetches the newer toolchain that franz-go needs. Debian 12 has an older one.
     command -v go >/dev/null || fail "go is missing: install Go 1.21 or newer from https://go.dev/dl"
