@@ -89,6 +89,30 @@ def test_after_an_expiry_a_last_attempt_shares_its_pop_with_no_other_partition(j
     assert [letter["transactionId"] for letter in letters] == [fatal["transactionId"]]
 
 
+def test_a_last_attempt_is_alone_even_behind_a_message_that_has_more_left(job_store):
+    jobs = start(job_store)
+    jobs.configure(deliveryLimit=3)
+    jobs.push("fatal", "flaky")
+    jobs.ack(jobs.pop(batch=2)[1], "failed", retryAfterMs=0)
+    assert names(jobs.pop(batch=2, leaseSeconds=1)) == ["fatal", "flaky"]
+    assert names(jobs.await_pop(batch=2)) == ["fatal"]
+
+
+def test_a_last_attempt_holds_up_no_partition_behind_it(job_store):
+    jobs = start(job_store)
+    jobs.configure(deliveryLimit=2)
+    jobs.push("held", partition="first")
+    [held] = jobs.pop(route=f"pop/queue/{QUEUE}/partition/first")
+    jobs.push("last", partition="second")
+    assert names(jobs.pop(leaseSeconds=1)) == ["last"]
+    jobs.ack(held)
+    jobs.push("before", partition="first")
+    time.sleep(1.5)
+    jobs.push("behind", partition="third")
+    pops = [sorted(names(jobs.pop(batch=9, partitions=9))) for _ in range(2)]
+    assert sorted(pops) == [["before", "behind"], ["last"]]
+
+
 def test_an_ack_names_its_own_delay_whatever_the_options_are(job_store):
     jobs = start(job_store)
     jobs.push("a")

@@ -45,13 +45,16 @@ impl Position {
     /// What a pop may deliver from this offset on.
     pub(crate) fn allowance(&self, options: &QueueOptions, from: u64) -> Allowance {
         let (limit, failures) = (options.delivery_limit, &self.failures);
+        let is_last_after_expiry = |offset| failures.attempts(offset) == limit - 1 && failures.expiries.of(offset) > 0;
         if limit <= 0 {
             Allowance::Offsets(u64::MAX)
         } else if failures.attempts(from) >= limit {
             Allowance::UsedUp
-        } else if failures.attempts(from) == limit - 1 && failures.expiries.of(from) > 0 {
+        } else if is_last_after_expiry(from) {
             Allowance::Offsets(1)
-        } else if failures.offset > from && failures.attempts(failures.offset) >= limit {
+        } else if failures.offset > from
+            && (failures.attempts(failures.offset) >= limit || is_last_after_expiry(failures.offset))
+        {
             Allowance::Offsets(failures.offset - from)
         } else {
             Allowance::Offsets(u64::MAX)

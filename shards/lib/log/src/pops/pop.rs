@@ -283,6 +283,8 @@ impl<T: Copy> Log<T> {
                 {
                     budget.bytes = 0
                 }
+                // It stays ready for a pop that has nothing else.
+                CandidateCheck::Claim(claim) if claim.is_alone && !claims.is_empty() => budget.partitions -= 1,
                 CandidateCheck::Claim(claim) if budget.ends_with(&claim) => {
                     budget.messages = 0;
                     claims.extend(claims.is_empty().then_some(claim));
