@@ -276,7 +276,10 @@ async def test_an_ephemeral_queue_that_is_first_used_during_an_outage_gets_its_p
     await publish_acked(publisher, "once-plain", "before")
     for queue in ("unused", "once-plain"):
         post(broker, "ephemeral/configure", {"queue": queue, "options": {}})
-    # Until the broker no longer trusts that the topic is plain.
+    # The broker keeps looking up a topic with a subscriber, so what it knows of this one is fresh when the outage begins.
+    listener = await Link.open(broker)
+    await subscribe(listener, "busy")
+    # Until it no longer trusts that once-plain is a plain topic.
     await asyncio.sleep(2)
     server, _, name = database.rpartition("/")
     for statement in (
@@ -290,6 +293,12 @@ async def test_an_ephemeral_queue_that_is_first_used_during_an_outage_gets_its_p
             await publish_acked(publisher, topic, number)
         assert (await subscriber.receive_kind(PUBLICATION))[-1][-1] == number
     assert [broker.row(queue)["depth"] for queue in ("unused", "once-plain")] == [3, 3]
+    post(broker, "ephemeral/push", {"queue": "busy", "messages": [{"payload": "pushed"}]})
+    deadline = time.monotonic() + TIMEOUT_S
+    while broker.row("busy")["depth"] == 1:
+        assert time.monotonic() < deadline, "a queue that was created during the outage gets no publication"
+        await publish_acked(publisher, "busy", "meanwhile")
+        await asyncio.sleep(0.1)
 
 
 async def test_a_new_queue_joins_its_topic_and_replays_nothing_to_a_later_subscriber(broker):

@@ -232,6 +232,15 @@ impl Catalog {
         }
     }
 
+    /// Notes what this node knows without the database. The entry gets no fresher.
+    fn note_local(&self, tenant: TenantId, topic: &str, kind: Kind) {
+        if let Some(entry) = self.topics.borrow_mut().get_mut(&tenant).and_then(|topics| topics.get_mut(topic))
+            && entry.kind != Kind::DurableQueue
+        {
+            entry.kind = kind;
+        }
+    }
+
     /// Has the next [`look_up`](Self::look_up) ask for a topic again.
     pub(super) fn doubt(&self, (tenant, topic): &QueueName) {
         if let Some(entry) = self.topics.borrow_mut().get_mut(tenant).and_then(|topics| topics.get_mut(topic)) {
@@ -240,7 +249,7 @@ impl Catalog {
     }
 
     /// Looks up the topics whose entries are missing or stale. Returns those that have become durable queues since
-    /// their last lookup. If a lookup fails, the entry stays as it was.
+    /// their last lookup. If a lookup fails, the entry learns only of an ephemeral queue.
     pub(super) async fn look_up(&self, names: impl IntoIterator<Item = QueueName>) -> Vec<QueueName> {
         let mut asked: HashMap<TenantId, Vec<Arc<str>>> = HashMap::new();
         let now_ms = self.shard.now_ms();
@@ -258,8 +267,12 @@ impl Catalog {
             topics.dedup();
             for topics in topics.chunks(TOPICS_AT_ONCE) {
                 let asked_ms = self.shard.now_ms();
-                let Some(ChangedPartitions { entries, .. }) = self.query(tenant, topics).await else { continue };
+                let found = self.query(tenant, topics).await;
                 let local = self.local_kinds(tenant, topics).await;
+                let Some(ChangedPartitions { entries, .. }) = found else {
+                    topics.iter().zip(local).for_each(|(topic, kind)| self.note_local(tenant, topic, kind));
+                    continue;
+                };
                 for ((topic, found), local) in topics.iter().zip(entries).zip(local) {
                     let name = (tenant, Arc::clone(topic));
                     let before = self.kind(&name);
