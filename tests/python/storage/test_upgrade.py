@@ -292,7 +292,14 @@ def test_frames_that_are_not_applied_are_replayed_by_the_other_version(tmp_path,
 def test_the_sla_check_says_what_it_lacks_beside_the_last_release(start_node, database):
     older, newer, _ = start_mesh(start_node, database, [os.environ["QUEEN_LAST_RELEASE_BIN"], None, None])
     older.configure(sla="99% within 1h")
-    assert "counts only its own deliveries" in Cli(older.url).run("check", "sla")[0]
+
+    def ok_at_older():
+        with Cli(older.url).running("check", "sla") as process:
+            summary = process.communicate(timeout=TIMEOUT_S)[0].decode()
+        return process.returncode == 0 and summary
+
+    # The verdict is unknown until that release has counted the overdue messages, which it does every 2 to 30 s.
+    assert "counts only its own deliveries" in eventually("OK at the older broker", ok_at_older)
     eventually("its name", lambda: "is missing: it runs an older release" in Cli(newer.url).run("check", "sla", code=3)[0])
     assert newer.stop() == 0
 
