@@ -216,6 +216,15 @@ def stalled(server):
         yield
 
 
+def make_unreachable(database):
+    server, _, name = database.rpartition("/")
+    for statement in (
+        f"ALTER DATABASE {name} ALLOW_CONNECTIONS false",
+        f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{name}'",
+    ):
+        subprocess.run(["psql", "-qX", f"{server}/postgres", "-c", statement], check=True, stdout=subprocess.DEVNULL)
+
+
 async def subscribe(link, *topics):
     for topic in topics:
         assert (await link.command("subscribe", topic, msg_from=0.0))[2] == OK
@@ -281,12 +290,7 @@ async def test_an_ephemeral_queue_that_is_first_used_during_an_outage_gets_its_p
     await subscribe(listener, "busy")
     # Until it no longer trusts that once-plain is a plain topic.
     await asyncio.sleep(2)
-    server, _, name = database.rpartition("/")
-    for statement in (
-        f"ALTER DATABASE {name} ALLOW_CONNECTIONS false",
-        f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{name}'",
-    ):
-        subprocess.run(["psql", "-qX", f"{server}/postgres", "-c", statement], check=True, stdout=subprocess.DEVNULL)
+    make_unreachable(database)
     eventually("the outage", lambda: broker.get("/health")["database"] == "disconnected")
     for number in range(3):
         for topic in ("unused", "once-plain", "house/1"):
