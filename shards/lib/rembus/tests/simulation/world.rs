@@ -240,8 +240,11 @@ impl World {
         if let Some(users) = &users {
             self.remove_all_rules(users);
         }
-        self.connect_all();
-        self.settle();
+        // A broker closes a link whose login began under other rules, and its peer dials again.
+        for _ in 0..2 {
+            self.connect_all();
+            self.settle();
+        }
         self.check_calls();
         self.check_publications();
     }
