@@ -28,7 +28,8 @@ impl Expiries {
     #[must_use]
     pub fn decode(stored: &[u8]) -> Self {
         let mut reader = Reader(stored);
-        Self::of_steps(std::iter::from_fn(|| Some((reader.varint()?, u32::try_from(reader.varint()?).ok()?))))
+        let steps = std::iter::from_fn(|| Some((reader.varint()?, u32::try_from(reader.varint()?).ok()?)));
+        Self::of_steps(steps.take_while(|&(_, count)| count > 0))
     }
 
     /// The stored form. `None` if no lease has expired.
@@ -89,6 +90,11 @@ mod tests {
     use queen_testing::Random;
 
     use super::*;
+
+    #[test]
+    fn a_stored_step_without_a_count_ends_the_steps() {
+        assert_eq!(Expiries::decode(&[1, 0, 2, 1]), Expiries::NONE);
+    }
 
     #[test]
     fn counts_are_exact_for_a_few_different_runs_and_never_too_high() {
