@@ -290,8 +290,12 @@ impl Membership {
 
     /// Adds the nodes that only other members hear.
     fn add_reported(&self, present: &mut Vec<Present>, requires_users: bool, now_ms: u64) {
-        let staying = self.heard_peers(now_ms).filter(|(_, known)| !known.is_leaving(requires_users));
-        for peer in staying.flat_map(|(_, known)| &known.view.peers) {
+        // One that is stopping counts until it has gone: a node that has just started may know the others only from it.
+        let is_trusted = |known: &KnownPeer| {
+            !(requires_users && known.lacks_users) && (known.is_connected || !known.is_leaving(requires_users))
+        };
+        let trusted = self.heard_peers(now_ms).filter(|(_, known)| is_trusted(known));
+        for peer in trusted.flat_map(|(_, known)| &known.view.peers) {
             let id = &*peer.server_id;
             if id == self.me.server_id || present.iter().any(|other| *other.member.id == *id) {
                 continue;
@@ -436,6 +440,20 @@ mod tests {
         assert_eq!(membership.advance(STARTING_MS - 1), None);
         assert_eq!(membership.next_ms(STARTING_MS - 1), Some(STARTING_MS));
         assert!(!membership.advance(STARTING_MS).expect("over").is_starting);
+    }
+
+    #[test]
+    fn a_member_that_is_known_only_from_a_stopping_peer_stays_until_that_has_gone() {
+        let mut membership = Membership::new(me(), hosts(2), TTL_MS, 0);
+        membership.listener_proved(0, &"b".into());
+        membership.dialer_proved(&peer("b", 7), REMOTE, 10);
+        let http_addr = "http://c".to_owned();
+        let reported = HeardPeer { server_id: "c".to_owned(), epoch: 7, http_addr, host: None, is_leaving: false };
+        membership.set_view("b", View { peers: vec![reported], is_complete: true, is_unlisted: false }, REMOTE);
+        membership.leaves("b", 20);
+        assert_eq!(ids(&membership.advance(20).expect("b leaves")), ["a", "c"]);
+        membership.set_connections(|_| false, |_| false);
+        assert_eq!(ids(&membership.advance(30).expect("b has gone")), ["a"]);
     }
 
     #[test]
