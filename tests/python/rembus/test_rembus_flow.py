@@ -15,6 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from conftest import TIMEOUT_S, eventually
+from outages import outage
 from rembus_fixtures import start  # noqa: F401
 from rembus_link import ACK, ACKED, OK, PUBLICATION, Link, new_id, url
 
@@ -216,15 +217,6 @@ def stalled(server):
         yield
 
 
-def make_unreachable(database):
-    server, _, name = database.rpartition("/")
-    for statement in (
-        f"ALTER DATABASE {name} ALLOW_CONNECTIONS false",
-        f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{name}'",
-    ):
-        subprocess.run(["psql", "-qX", f"{server}/postgres", "-c", statement], check=True, stdout=subprocess.DEVNULL)
-
-
 async def subscribe(link, *topics):
     for topic in topics:
         assert (await link.command("subscribe", topic, msg_from=0.0))[2] == OK
@@ -290,19 +282,19 @@ async def test_an_ephemeral_queue_that_is_first_used_during_an_outage_gets_its_p
     await subscribe(listener, "busy")
     # Until it no longer trusts that once-plain is a plain topic.
     await asyncio.sleep(2)
-    make_unreachable(database)
-    eventually("the outage", lambda: broker.get("/health")["database"] == "disconnected")
-    for number in range(3):
-        for topic in ("unused", "once-plain", "house/1"):
-            await publish_acked(publisher, topic, number)
-        assert (await subscriber.receive_kind(PUBLICATION))[-1][-1] == number
-    assert [broker.row(queue)["depth"] for queue in ("unused", "once-plain")] == [3, 3]
-    post(broker, "ephemeral/push", {"queue": "busy", "messages": [{"payload": "pushed"}]})
-    deadline = time.monotonic() + TIMEOUT_S
-    while broker.row("busy")["depth"] == 1:
-        assert time.monotonic() < deadline, "a queue that was created during the outage gets no publication"
-        await publish_acked(publisher, "busy", "meanwhile")
-        await asyncio.sleep(0.1)
+    with outage(database):
+        eventually("the outage", lambda: broker.get("/health")["database"] == "disconnected")
+        for number in range(3):
+            for topic in ("unused", "once-plain", "house/1"):
+                await publish_acked(publisher, topic, number)
+            assert (await subscriber.receive_kind(PUBLICATION))[-1][-1] == number
+        assert [broker.row(queue)["depth"] for queue in ("unused", "once-plain")] == [3, 3]
+        post(broker, "ephemeral/push", {"queue": "busy", "messages": [{"payload": "pushed"}]})
+        deadline = time.monotonic() + TIMEOUT_S
+        while broker.row("busy")["depth"] == 1:
+            assert time.monotonic() < deadline, "a queue that was created during the outage gets no publication"
+            await publish_acked(publisher, "busy", "meanwhile")
+            await asyncio.sleep(0.1)
 
 
 async def test_a_new_queue_joins_its_topic_and_replays_nothing_to_a_later_subscriber(broker):
