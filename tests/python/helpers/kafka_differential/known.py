@@ -450,13 +450,12 @@ TRANSACTIONS = (
         OneOf(Code.INVALID_TXN_STATE, Code.TRANSACTION_ABORTABLE), parts=True,
     ),
     code(
-        "A producer that a partition does not know may begin at any sequence.", "Produce", "gap",
-        Code.OUT_OF_ORDER_SEQUENCE_NUMBER, 0,
-        when=lambda exchange, _: exchange.version >= 12 and exchange.request["transactional_id"], parts=True,
-    ),
-    code(
         "After a batch that is not in its transaction, Apache Kafka may refuse right ones too.", "Produce", "",
         Code.OUT_OF_ORDER_SEQUENCE_NUMBER, 0, after="(later|older) epoch|not added", parts=True,
+    ),
+    code(
+        "Apache Kafka remembers the sequence of a refused first batch. Here the next one may begin anywhere.", "Produce",
+        "gap", Code.OUT_OF_ORDER_SEQUENCE_NUMBER, 0, after="not added", parts=True,
     ),
     code(
         "An offset is stable once a later commit has overtaken that of a transaction.", "OffsetFetch", ".*",

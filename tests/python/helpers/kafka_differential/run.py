@@ -40,6 +40,7 @@ RARE_EPISODES = (
     "Records-1-1032:deleted records",
     "Transactions-1-1019:offsets overtaken",
     "Transactions-1-1070:empty transactional id",
+    "Transactions-1-1163:gap",
     "Transactions-1-1163:offsets overtaken",
 )
 
