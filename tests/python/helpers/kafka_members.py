@@ -38,12 +38,14 @@ class RunningMember:
             command = [*(SHARE_PROGRAMS if protocol == "share" else MEMBER_PROGRAMS)[client], topic, group, protocol]
             self._process = subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=output)
         self._output, self._partial_line = events_path.open(), ""
-        self._values, self._partitions, self._changes = [], set(), []
+        self._values, self._partitions, self._changes, self._last_ms = [], set(), [], 0
 
     def _catch_up(self):
-        assert not self._process.poll(), "the member has crashed"
+        status = self._process.poll()
+        assert not status, "the member has crashed"
         *lines, self._partial_line = (self._partial_line + self._output.read()).split("\n")
         for time_ms, kind, values in map(json.loads, lines):
+            self._last_ms = time_ms
             if kind == "read":
                 self._values += values
                 continue
@@ -51,6 +53,9 @@ class RunningMember:
             changed = named - self._partitions if kind == "assigned" else named & self._partitions
             self._partitions ^= changed
             self._changes += [(time_ms, kind, partition) for partition in changed]
+        # If franz-go is closed while it gives up a partition, none of its callbacks names that one.
+        while status == 0 and self._partitions:
+            self._changes.append((self._last_ms, "revoked", self._partitions.pop()))
 
     @property
     def values(self):
