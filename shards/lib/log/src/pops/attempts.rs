@@ -28,6 +28,8 @@ use crate::{
 pub(crate) enum Allowance {
     /// It may deliver those at this many offsets.
     Offsets(u64),
+    /// It may deliver the first one, and nothing else. An expired lease does not tell which of its messages was the cause.
+    LastAttempt,
     /// It has to give up the first one.
     UsedUp,
 }
@@ -51,7 +53,7 @@ impl Position {
         } else if failures.attempts(from) >= limit {
             Allowance::UsedUp
         } else if is_last_after_expiry(from) {
-            Allowance::Offsets(1)
+            Allowance::LastAttempt
         } else if failures.offset > from
             && (failures.attempts(failures.offset) >= limit || is_last_after_expiry(failures.offset))
         {

@@ -34,7 +34,7 @@ pub(crate) struct Claim {
     pub(crate) slices: Vec<Slice>,
     pub(crate) messages: u64,
     pub(crate) bytes: usize,
-    /// Whether the pop may take nothing else. An expired lease does not tell which of a pop's messages was the cause.
+    /// Whether it is a [last attempt](super::attempts::Allowance::LastAttempt).
     pub(crate) is_alone: bool,
     /// What else it has found, if leases are per message.
     pub(crate) picks: Option<Box<Picks>>,

@@ -404,7 +404,7 @@ impl<T: Copy> Log<T> {
             until: match allowance {
                 None => u64::MAX,
                 Some(Allowance::Offsets(allowed)) => from.saturating_add(allowed),
-                Some(Allowance::UsedUp) => from + 1,
+                Some(Allowance::LastAttempt | Allowance::UsedUp) => from + 1,
             },
             ..self.read_range(group, partition, budget)
         };
@@ -442,7 +442,7 @@ impl<T: Copy> Log<T> {
             slices,
             messages,
             bytes,
-            is_alone: allowance == Some(Allowance::Offsets(1)),
+            is_alone: allowance == Some(Allowance::LastAttempt),
             picks: None,
         })
     }

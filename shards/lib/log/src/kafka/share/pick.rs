@@ -126,8 +126,8 @@ impl<T: Copy> Log<T> {
         for span in ledger.due(now_us) {
             let goes_on = match limits.allowance(&span) {
                 Allowance::UsedUp => self.pick_used_up(key, cursor, &span, &mut picked),
-                // It has its last attempt alone. If that is not now, the next fetch begins with it.
-                Allowance::Offsets(1) => {
+                // If this fetch has other records, the next one begins with it.
+                Allowance::LastAttempt => {
                     let allowed = u64::from(!budget.has_first);
                     self.pick_records(cursor, &span, allowed, budget, &mut picked);
                     budget.records = 0;

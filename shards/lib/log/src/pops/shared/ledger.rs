@@ -50,13 +50,12 @@ impl Limits {
         i64::from(span.failures) >= self.retries || (1..=span.attempts() + 1).contains(&self.deliveries)
     }
 
-    /// What a claim may take of a [due](Ledger::due) span. If that is one offset, it may take nothing else: an expired lease
-    /// does not tell which of its messages was the cause.
+    /// What a claim may take of a [due](Ledger::due) span.
     pub(crate) fn allowance(self, span: &Span) -> Allowance {
         if (1..=span.attempts()).contains(&self.deliveries) {
             Allowance::UsedUp
         } else if span.expiries > 0 && span.attempts() + 1 == self.deliveries {
-            Allowance::Offsets(1)
+            Allowance::LastAttempt
         } else {
             Allowance::Offsets(u64::MAX)
         }
