@@ -28,8 +28,7 @@ impl Expiries {
     #[must_use]
     pub fn decode(stored: &[u8]) -> Self {
         let mut reader = Reader(stored);
-        let steps = std::iter::from_fn(|| Some((reader.varint()?, u32::try_from(reader.varint()?).ok()?)));
-        Self::of_steps(steps.take_while(|&(_, count)| count > 0))
+        Self::of_steps(std::iter::from_fn(|| Some((reader.varint()?, u32::try_from(reader.varint()?).ok()?))))
     }
 
     /// The stored form. `None` if no lease has expired.
@@ -78,7 +77,7 @@ impl Expiries {
 
     fn of_steps(steps: impl Iterator<Item = (u64, u32)>) -> Self {
         let mut expiries = Self::NONE;
-        for (at, step) in steps.take(STEPS_MAX).enumerate() {
+        for (at, step) in steps.take_while(|&(_, count)| count > 0).take(STEPS_MAX).enumerate() {
             (expiries.ends[at], expiries.counts[at]) = step;
         }
         expiries
