@@ -43,9 +43,8 @@ pub(super) fn report(
         }
     }
     let child_grace_ms = child.map_or(0, |_| settings.facade.shutdown_grace_ms);
-    let grace_ms = settings.process.shutdown_grace_ms;
-    let kafka_departure_ms = if settings.kafka.enabled { grace_ms / 2 } else { 0 };
-    let stop_ms = settings.process.drain_ms + kafka_departure_ms + child_grace_ms + grace_ms;
+    let departure_ms = launcher.node.kafka_departure_ms();
+    let stop_ms = settings.process.drain_ms + departure_ms + child_grace_ms + settings.process.shutdown_grace_ms;
     let broker = Broker { node: &launcher.node, address: launcher.listening.address };
     manager.report(&broker, &stops, Duration::from_millis(stop_ms));
 }

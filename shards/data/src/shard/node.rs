@@ -24,7 +24,7 @@ use queen_fabric::budget::Pool;
 use queen_ids::QueueKey;
 use queen_kafka::registry::Duplicate;
 use queen_listener::{
-    kafka::KafkaShared,
+    kafka::{Departure, KafkaShared},
     net::{budget::UnsentBudget, requests::Turns, tls::Tls},
 };
 use queen_rembus::json;
@@ -312,6 +312,11 @@ impl Node {
         if let Some(kafka) = &self.kafka {
             kafka.departure.leave(self.config.shutdown_grace_ms).await;
         }
+    }
+
+    /// The longest that [leaving](Self::leave_kafka_cluster) takes.
+    pub fn kafka_departure_ms(&self) -> u64 {
+        if self.kafka.is_some() { Departure::timeout_ms(self.config.shutdown_grace_ms) } else { 0 }
     }
 
     /// Records that the broker knows the keys and private topics of Rembus components.

@@ -24,9 +24,15 @@ pub struct Departure {
 }
 
 impl Departure {
-    /// Returns when the other brokers no longer name this one, or after half the grace period of a stop.
+    /// The longest that it takes, in a stop with this grace period.
+    #[must_use]
+    pub fn timeout_ms(shutdown_grace_ms: u64) -> u64 {
+        shutdown_grace_ms / 2
+    }
+
+    /// Returns when the other brokers no longer name this one, or after the [timeout](Self::timeout_ms).
     pub async fn leave(&self, shutdown_grace_ms: u64) {
-        let deadline = Instant::now() + Duration::from_millis(shutdown_grace_ms / 2);
+        let deadline = Instant::now() + Duration::from_millis(Self::timeout_ms(shutdown_grace_ms));
         self.is_wanted.store(true, Ordering::Release);
         self.member.wake();
         while self.is_member.load(Ordering::Acquire) && Instant::now() < deadline {

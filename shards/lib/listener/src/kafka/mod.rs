@@ -50,6 +50,7 @@ pub use self::{
     authority::{Authority, Verdicts},
     config::{KafkaConfig, Listener},
     delays::Limit,
+    departure::Departure,
     groups::messages::{GroupAsk, GroupResult},
     host::Host,
     observation::KafkaObservation,
