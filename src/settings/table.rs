@@ -772,8 +772,8 @@ pub(super) const TABLE: &[Setting] = &[
         "messages/s",
         0..=1_000_000_000,
         ephemeral.rate,
-        "How many ephemeral messages a tenant may push per second to this broker over HTTP; beyond that, 429 \
-         `rate_limited`. 0 is no limit. A rate in the tenant's grant replaces this and the burst."
+        "How many ephemeral messages a tenant may push per second to this broker over HTTP. Further pushes get \
+         429 `rate_limited`. 0 means no limit. If the tenant's grant has a rate, that applies instead of this and the burst."
     ),
     setting(
         "QUEEN_EPHEMERAL_BURST",
@@ -828,14 +828,15 @@ pub(super) const TABLE: &[Setting] = &[
         Unset::Derived("none"),
         Kind::Secret(field!(mesh.secret)),
         "The secret that peers authenticate with, the same on all brokers. Without it there is no authentication, and \
-         each broker serves its ephemeral queues alone. SIGHUP reloads its file; never shown.",
+         each broker serves its ephemeral queues alone. The value is never shown. If it comes from a file, SIGHUP \
+         reads that again.",
     ),
     setting(
         "QUEEN_SYNC_SECRET_PREVIOUS",
         Unset::Derived("none"),
         Kind::PreviousSecret(field!(mesh.previous_secret)),
-        "The previous QUEEN_SYNC_SECRET, which is still accepted during a rotation. SIGHUP reloads its file, which \
-         may be empty; never shown.",
+        "The previous QUEEN_SYNC_SECRET, which is still accepted during a rotation. The value is never shown. If \
+         it comes from a file, SIGHUP reads that again. The file may be empty.",
     ),
     setting(
         "QUEEN_MESH_LEGACY_HELLO",

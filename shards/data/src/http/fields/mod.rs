@@ -602,7 +602,7 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
             field(
                 "retentionBytes",
                 Integer(0),
-                "Each partition's size limit in bytes. Above it the oldest messages are deleted, even unread ones. 0, the default, is no limit.",
+                "How many bytes each partition keeps. When it has more, its oldest messages are deleted, read or not. The default, 0, means no limit.",
             ),
             SLA,
             field(
