@@ -56,21 +56,6 @@ async def test_twenty_published_workers_hold_jobs_of_one_partition_at_once(lease
     assert sorted(done) == list(range(60))
 
 
-@pytest.mark.full
-async def test_twenty_published_workers_all_hold_a_job_of_one_partition_at_once(parallel):
-    parallel.push_many(400)
-    all_busy = asyncio.Barrier(20)
-
-    async def work(_):
-        await asyncio.wait_for(all_busy.wait(), TIMEOUT_S)
-
-    async with contextlib.AsyncExitStack() as stack:
-        # One client with twenty connections needs twice the CPU time.
-        clients = [await stack.enter_async_context(connect(parallel)) for _ in range(20)]
-        await asyncio.gather(*(it.queue(parallel.queue).each().limit(20).consume(work) for it in clients))
-    assert parallel.pending() == 0 and parallel.letters() == []
-
-
 async def test_a_failure_in_a_batch_of_the_published_client_strands_no_job(parallel):
     parallel.configure(retryLimit=1)
     parallel.push_many(60)

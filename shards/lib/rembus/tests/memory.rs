@@ -48,7 +48,7 @@ fn a_conversion_takes_the_memory_of_its_result() {
     // Members that a message does not need are skipped. A long text is checked through a buffer of 8 KiB.
     let members: String = (0..input_bytes / 10).map(|number| format!(r#""{number}":[],"#)).collect();
     let text = format!(r#"{{{members}"id":7,"result":{{{members}"type":5}}}}"#);
-    assert!(measure(|| json::to_frame(&text).expect("an ack")).1 < (8 << 10) + 1000);
+    assert!(measure(|| json::to_frame(&text).expect("an ack")).1 < 1000 + short_or_long(0, 8 << 10));
 
     // A byte string takes 13 bytes in JSON besides its Base64. What would be too long is not even begun.
     let length: usize = short_or_long(600, 0);
