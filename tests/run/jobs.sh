@@ -36,9 +36,13 @@ job() {
     job_titles[$!]=$1 job_logs[$!]=$log job_starts_s[$!]=$SECONDS
 }
 
+wait_for_jobs() {
+    while ((${#job_titles[@]} > 0)); do watch_jobs; done
+}
+
 # Waits for all jobs and prints the result. Fails if a test has, or if none ran.
 end_jobs() {
-    while ((${#job_titles[@]} > 0)); do watch_jobs; done
+    wait_for_jobs
     if ((${#left_out[@]} > 0)); then
         say "left out"
         printf '%s\n' "${left_out[@]}"

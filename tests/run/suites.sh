@@ -53,12 +53,16 @@ basic_jobs() {
 }
 
 rest_jobs() {
+    # Some of these give up after a few seconds, so they get no neighbour but one at the lowest priority.
+    wanted_job tests/live_client "the published Rust client's own tests, on SQLite" tests/live_client "$QUEEN_BIN" --store sqlite
+    wanted_job shards/lib/fabric/ "loom: the ring and the sleep handshake in every order" check_with_loom
+    wait_for_jobs
+
     local file files=()
     for file in tests/python/test_*.py tests/python/*/test_*.py; do
         if is_wanted "$file"; then files+=("$file"); fi
     done
     if ((${#files[@]} > 0)); then job "tests/python" python_tests -vv -rfEs -n 4 -m "not full" "${files[@]}"; fi
-    wanted_job tests/live_client "the published Rust client's own tests, on SQLite" tests/live_client "$QUEEN_BIN" --store sqlite
     rust_jobs rest
     wanted_job tests/durability/ "durable queues on PostgreSQL, killed under load" durability kill --store postgres --rounds 10
     wanted_job tests/durability/ "durable queues with connections that are cut" durability terminate --cuts 50
@@ -67,7 +71,6 @@ rest_jobs() {
     wanted_job docs/ "examples in comments" cargo test --workspace --locked --doc --no-fail-fast
     wanted_job examples/ "examples: Python, JavaScript and Rust" run_examples
     wanted_job perf/ "the arithmetic of the comparisons" python3 -m unittest discover -q -s perf
-    wanted_job shards/lib/fabric/ "loom: the ring and the sleep handshake in every order" check_with_loom
 }
 
 python_tests() {
@@ -80,7 +83,7 @@ durability() {
 
 # Flags of its own, so a directory of its own: nothing else is built twice.
 check_with_loom() {
-    RUSTFLAGS="--cfg loom" CARGO_TARGET_DIR="$TARGET/loom" cargo test -p queen-fabric --test loom --profile quick --locked
+    RUSTFLAGS="--cfg loom" CARGO_TARGET_DIR="$TARGET/loom" nice -n 19 cargo test -p queen-fabric --test loom --profile quick --locked
 }
 
 # Starts the broker, and sets `address` and `directory`. Both end with the shell that calls this.
