@@ -359,9 +359,13 @@ impl World {
         let mut used = None;
         if matches!(
             operation,
-            Operation::Cancel { .. } | Operation::Close(_) | Operation::Confirm(_) | Operation::Release
+            Operation::Cancel { .. }
+                | Operation::Close(_)
+                | Operation::Confirm(_)
+                | Operation::Release
+                | Operation::DropGroup { .. }
         ) {
-            // These calls take no time as a parameter: the engine uses that of the last call.
+            // These calls, and the draining of a group, take no time as a parameter: the engine uses that of the last call.
             self.turn(true);
         }
         match operation {
