@@ -287,13 +287,19 @@ def test_real_producers_lose_and_double_nothing_while_calls_fail_and_facades_are
         fates.append(faults[turn % len(faults)] if place == 10 else Fate.PASSED)
         return fates[-1]
 
+    def read_by_key():
+        logs = {}
+        for record in (record for partition in range(WIDTH) for record in reader.records(partition)):
+            logs.setdefault(record.key.decode(), []).append(int(record.value))
+        return logs
+
     with contextlib.ExitStack() as stack:
         proxy = stack.enter_context(FaultyProxy(queen.url))
         facades = [start_facade(proxy.url, **node_settings(node_id)) for node_id in (1, 2, 3)]
         wire = facades[-1].connect()
         ok(wire.create(width=WIDTH))
         eventually("the cluster", lambda: wire.broker_ids() == [1, 2, 3])
-        proxy.choose = choose
+        reader = start_facade(queen.url).connect()
         bootstrap = ",".join(facade.address for facade in facades)
         producers = [stack.enter_context(contextlib.closing(client(bootstrap))) for client in clients]
         numbers = itertools.count()
@@ -313,6 +319,9 @@ def test_real_producers_lose_and_double_nothing_while_calls_fail_and_facades_are
             goal = len(fates) + pushes_per_round
             produce_until(lambda: len(fates) >= goal)
 
+        # A partition accepts any sequence number from a producer that it does not know yet.
+        produce_until(lambda: len(read_by_key()) == len(clients) * KEYS)
+        proxy.choose = choose
         produce_a_round()
         for kill in range(kills):
             victim = facades[kill % 3]
@@ -327,9 +336,7 @@ def test_real_producers_lose_and_double_nothing_while_calls_fail_and_facades_are
         for producer in producers:
             producer.finish()
         proxy.deliver_overtaken()
-    count, logs, reader = next(numbers), {}, start_facade(queen.url).connect()
-    for record in (record for partition in range(WIDTH) for record in reader.records(partition)):
-        logs.setdefault(record.key.decode(), []).append(int(record.value))
+    count, logs = next(numbers), read_by_key()
     assert set(faults) <= set(fates)
     for client, key in itertools.product(clients, range(KEYS)):
         stored, sent = logs.get(f"{client.__name__}-{key}", []), list(range(key, count, KEYS))
