@@ -186,7 +186,8 @@ impl World {
 
     /// A new reader of each kind gets to the very end, whatever holes lie there.
     fn read_all(&mut self) {
-        for way in WAYS {
+        // Pops and fetches first, which find a crashed broker's last write. For Kafka, the listener's watch does that.
+        for way in WAYS.into_iter().rev() {
             self.readers = vec![Reader::new(way, &mut self.scene)];
             self.run_until(
                 &format!("{way:?} reaches the end"),
