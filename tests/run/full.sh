@@ -168,7 +168,7 @@ run_ignored() {
 run_program() {
     local entry source package program
     for entry in "${programs[@]}"; do
-        IFS=$'\t' read -r source package program <<<"$entry"
+        IFS=$'\t' read -r source package program _ <<<"$entry"
         [[ $source == "$1" ]] || continue
         env -C "$package" "$program" "${@:2}"
         return
@@ -177,10 +177,11 @@ run_program() {
 }
 
 full_long() {
-    tiers=(basic rest)
+    tiers=(basic crates rest)
     build_tiers --profile quick
     begin_jobs
     rust_jobs rest
+    rust_jobs crates
     rust_jobs basic
     end_jobs
 }
@@ -209,7 +210,7 @@ full_shards() {
 }
 
 full_simulation() {
-    build_rust --profile quick --test simulation --test group
+    build_rust crates build --profile quick --test simulation --test group
     QUEEN_SIM_RUNS=25000 run_program shards/lib/ephemeral/tests/simulation --nocapture --skip partitions_move
     QUEEN_SIM_RUNS=6250 run_program shards/lib/ephemeral/tests/simulation --nocapture partitions_move
     QUEEN_SIM_RUNS=10000 run_program shards/lib/log/tests/simulation --skip compaction:: --skip timers:: --skip jobs::

@@ -1,28 +1,30 @@
 # shellcheck shell=bash
 # The Rust tests: builds their programs, and runs of each what is wanted.
 #
-# A test that is not ignored is `basic`. An ignored one names the command that runs it at the end of its reason, and belongs to
-# the `rest` if that is `./test --all`.
+# A test that is not ignored has the tier of its program. An ignored one names the command that runs it at the end of its
+# reason, and belongs to the `rest` if that is `./test --all`.
 
-# For each program: the path of its source, its package's directory and its file, between tabs.
+# For each program: the path of its source, its package's directory, its file and its tier, between tabs.
 programs=()
 # The numbers of ignored tests that do not run, by their reasons.
 declare -A ignored_counts=()
 
-# build_rust TARGETS...: always for the whole workspace, or Cargo would choose other features and build everything again.
+# build_rust TIER CARGO_ARGUMENTS...: builds programs of tests, and gives this tier to those that have none yet.
+# Always for the whole workspace, or Cargo would choose other features and build everything again.
 build_rust() {
     local messages root
     root=$(pwd -P)
-    messages=$(cargo build --workspace --locked --message-format json-render-diagnostics "$@")
+    messages=$(cargo "${@:2}" --workspace --locked --message-format json-render-diagnostics)
     local pattern='.*"manifest_path":"([^"]*)/Cargo.toml".*"src_path":"([^"]*)".*"test":true\},"features".*"executable":"([^"]*)".*'
     local source package program count_before=${#programs[@]}
     # In reverse, the end-to-end tests come first, which take longest.
     while IFS=$'\t' read -r source package program; do
+        [[ ${programs[*]} != *$'\t'"$program"$'\t'* ]] || continue
         source=${source#"$root/"}
         source=${source%.rs} source=${source%/main} source=${source%/lib}
-        programs+=("$source"$'\t'"$package"$'\t'"$program")
+        programs+=("$source"$'\t'"$package"$'\t'"$program"$'\t'"$1")
     done < <(sed -En "s#$pattern#\\2\\t\\1\\t\\3#p" <<<"$messages" | LC_ALL=C sort -r)
-    ((${#programs[@]} > count_before)) || fail "cargo build $* named no program of tests"
+    ((${#programs[@]} > count_before)) || fail "cargo ${*:2} named no new program of tests"
 }
 
 list_tests() {
@@ -38,9 +40,9 @@ list_ignored() {
 
 # rust_jobs TIER: starts a job for each program that has wanted tests of this tier.
 rust_jobs() {
-    local tier=$1 entry source package program
+    local tier=$1 entry source package program program_tier
     for entry in "${programs[@]}"; do
-        IFS=$'\t' read -r source package program <<<"$entry"
+        IFS=$'\t' read -r source package program program_tier <<<"$entry"
         local listed names name reason its_tier chosen=() flags=()
         local -A reasons=()
         listed=$(list_tests "$program")
@@ -52,8 +54,8 @@ rust_jobs() {
         for name in "${names[@]}"; do
             reason=${reasons[$name]-}
             case "$source: $reason" in
-            *"./test --all" | tests/client/*": ") its_tier=rest ;;
-            *": ") its_tier=basic ;;
+            *"./test --all") its_tier=rest ;;
+            *": ") its_tier=$program_tier ;;
             tests/broker:*"./test --full faults" | tests/broker:*"./test --full crowd") its_tier=full ;;
             tests/broker:*"./test --full answers" | tests/broker:*"./test --full glommio") its_tier=full ;;
             shards/store/tests/backends:*"./test --full storage") its_tier=full ;;

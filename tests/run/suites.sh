@@ -1,5 +1,6 @@
 # shellcheck shell=bash
-# What ./test runs, in two tiers: `basic` needs only Cargo and a C compiler, and the `rest` completes --all.
+# What ./test runs, in three tiers. `basic` has the libraries' unit tests and the end-to-end tests on SQLite. `crates` has the
+# other Rust tests that need no server, such as simulations. The `rest` completes --all.
 
 readonly LINT_TOOLS=(git npm shellcheck)
 
@@ -22,11 +23,13 @@ run_tests() {
 
     say "tests"
     begin_jobs
+    if has_tier crates; then crate_jobs; fi
     if has_tier rest; then rest_jobs; fi
     if has_tier basic; then basic_jobs; fi
     # Last, because it holds Cargo's lock. At a low priority, it takes the time in which tests wait.
     if has_tier lints; then job "lints" nice -n 10 .ci/lint; fi
     note_ignored
+    has_tier crates || left_out+=("simulations, fuzzing, the store's suite and the other integration tests of crates: ./test --all")
     has_tier rest || left_out+=("the published clients of HTTP, Rembus and Kafka, the examples, the other pages, and loom: ./test --all")
     left_out+=("the long forms of fuzzing, simulations, faults and upgrades: ./test --full PART; ./test --list has the parts")
     end_jobs
@@ -34,9 +37,12 @@ run_tests() {
 
 # build_tiers CARGO_FLAGS...
 build_tiers() {
-    build_rust "$@" --bins --tests
+    build_rust basic test --no-run "$@" --lib --test broker
+    # With a test, the programs get the features of the dev-dependencies too.
+    cargo build --workspace --locked "$@" --bins --test broker
+    if has_tier crates; then build_rust crates build "$@" --tests; fi
     # Beside --tests, Cargo would ignore --test.
-    if has_tier rest; then build_rust "$@" --examples --test client; fi
+    if has_tier rest; then build_rust rest build "$@" --examples --test client; fi
 }
 
 # wanted_job PATH TITLE COMMAND...: a job that has the subject of this path.
@@ -50,6 +56,12 @@ basic_jobs() {
     wanted_job tests/ephemeral/ "no loss, doubling or reordering in the scenarios of perf/sla" check_scenarios
     wanted_job tests/durability/ "durable queues on SQLite, killed under load" durability kill --store sqlite --rounds 3
     rust_jobs basic
+}
+
+crate_jobs() {
+    local jobs_max=$((jobs_max + 1))
+    rust_jobs crates
+    wait_for_jobs
 }
 
 rest_jobs() {
