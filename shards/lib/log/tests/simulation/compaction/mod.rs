@@ -165,10 +165,15 @@ impl World {
         self.scene.cluster.has_faults = false;
         self.readers.clear();
         let is_stable = |world: &Self| world.scene.cluster.row(0).is_some_and(|row| visibility(row).stable == row.next);
-        self.run_until("all transactions end", is_stable, |world| {
-            (0..PRODUCERS).for_each(|producer| end_transaction(&mut world.scene.cluster, 0, producer));
-            world.scene.cluster.now_us += SECOND_US;
-        });
+        // A batch that waits for a retry may begin another transaction.
+        for pause_us in [10 * SECOND_US, 0] {
+            self.run_until("all transactions end", is_stable, |world| {
+                (0..PRODUCERS).for_each(|producer| end_transaction(&mut world.scene.cluster, 0, producer));
+                world.scene.cluster.now_us += SECOND_US;
+            });
+            self.scene.cluster.now_us += pause_us;
+            self.turn();
+        }
         for _ in 0..3 {
             self.read_all();
             self.scene.cluster.now_us += TOMBSTONE_US + CACHED_MAX_MS.cast_unsigned() * 1000 + SECOND_US;
