@@ -29,7 +29,7 @@ run_tests() {
     # Last, because it holds Cargo's lock. At a low priority, it takes the time in which tests wait.
     if has_tier lints; then job "lints" nice -n 10 .ci/lint; fi
     note_ignored
-    has_tier crates || left_out+=("simulations, fuzzing, the store's suite and the other integration tests of crates: ./test --all")
+    has_tier crates || left_out+=("simulations, fuzzing, the store's suite and the other tests of crates and tools: ./test --all")
     has_tier rest || left_out+=("the published clients of HTTP, Rembus and Kafka, the examples, the other pages, and loom: ./test --all")
     left_out+=("the long forms of fuzzing, simulations, faults and upgrades: ./test --full PART; ./test --list has the parts")
     end_jobs

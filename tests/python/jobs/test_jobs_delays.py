@@ -98,6 +98,17 @@ def test_a_last_attempt_is_alone_even_behind_a_message_that_has_more_left(job_st
     assert names(jobs.await_pop(batch=2)) == ["fatal"]
 
 
+def test_the_message_before_a_last_attempt_shares_its_pop_with_other_partitions(job_store):
+    jobs = start(job_store)
+    jobs.configure(deliveryLimit=3)
+    jobs.push("before", "last")
+    jobs.ack(jobs.pop(batch=2)[1], "failed", retryAfterMs=0)
+    assert names(jobs.pop(batch=2, leaseSeconds=1)) == ["before", "last"]
+    time.sleep(1.5)
+    jobs.push("other", partition="second")
+    assert sorted(names(jobs.pop(batch=9, partitions=9))) == ["before", "other"]
+
+
 def test_a_last_attempt_holds_up_no_partition_behind_it(job_store):
     jobs = start(job_store)
     jobs.configure(deliveryLimit=2)
