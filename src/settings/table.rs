@@ -827,9 +827,9 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_SYNC_SECRET",
         Unset::Derived("none"),
         Kind::Secret(field!(mesh.secret)),
-        "The secret that peers authenticate with, the same on all brokers. Without it there is no authentication, and \
-         each broker serves its ephemeral queues alone. The value is never shown. If it comes from a file, SIGHUP \
-         reads that again.",
+        "Set this to the same secret on all brokers, so that they can authenticate each other. Without it they do not \
+         authenticate, and each serves only its own ephemeral queues. The broker never shows the secret. If you keep it in \
+         a file, SIGHUP reloads the file.",
     ),
     setting(
         "QUEEN_SYNC_SECRET_PREVIOUS",
