@@ -37,7 +37,7 @@ class RunningMember:
         with events_path.open("w") as output:
             command = [*(SHARE_PROGRAMS if protocol == "share" else MEMBER_PROGRAMS)[client], topic, group, protocol]
             self._process = subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=output)
-        self._output, self._partial_line = events_path.open(), ""
+        self._client, self._output, self._partial_line = client, events_path.open(), ""
         self._values, self._partitions, self._changes, self._last_ms = [], set(), [], 0
 
     def _catch_up(self):
@@ -54,7 +54,7 @@ class RunningMember:
             self._partitions ^= changed
             self._changes += [(time_ms, kind, partition) for partition in changed]
         # If franz-go is closed while it gives up a partition, none of its callbacks names that one.
-        while status == 0 and self._partitions:
+        while self._client == "franz-go" and status == 0 and self._partitions:
             self._changes.append((self._last_ms, "revoked", self._partitions.pop()))
 
     @property
