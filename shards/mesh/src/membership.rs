@@ -271,6 +271,11 @@ impl Membership {
         self.configured.iter().find(|peer| peer.id.as_deref() == Some(id)).map(|peer| Arc::clone(&peer.host))
     }
 
+    /// The ids of the configured peers that accept this node's connection.
+    fn accepting(&self) -> impl Iterator<Item = &str> {
+        self.configured.iter().filter(|peer| peer.is_up).filter_map(|peer| peer.id.as_deref())
+    }
+
     /// The configured peers that are alive.
     fn heard_peers(&self, now_ms: u64) -> impl Iterator<Item = (&Arc<str>, &KnownPeer)> {
         self.known.iter().filter(move |(id, known)| {
@@ -290,12 +295,14 @@ impl Membership {
 
     /// Adds the nodes that only other members hear.
     fn add_reported(&self, present: &mut Vec<Present>, requires_users: bool, now_ms: u64) {
-        // One that is stopping counts until it has gone: a node that has just started may know the others only from it.
-        let is_trusted = |known: &KnownPeer| {
-            !(requires_users && known.lacks_users) && (known.is_connected || !known.is_leaving(requires_users))
+        // A node that has just started may know the others only from one that is stopping. Once that has gone, its word
+        // still holds for those that accept this node's connection.
+        let is_credible = |reporter: &KnownPeer, peer: &HeardPeer| {
+            let has_gone = !reporter.is_connected && reporter.is_leaving(requires_users);
+            !has_gone || self.accepting().any(|id| id == peer.server_id)
         };
-        let trusted = self.heard_peers(now_ms).filter(|(_, known)| is_trusted(known));
-        for peer in trusted.flat_map(|(_, known)| &known.view.peers) {
+        let reporters = self.heard_peers(now_ms).filter(|(_, known)| !(requires_users && known.lacks_users));
+        for peer in reporters.flat_map(|(_, known)| known.view.peers.iter().filter(|peer| is_credible(known, peer))) {
             let id = &*peer.server_id;
             if id == self.me.server_id || present.iter().any(|other| *other.member.id == *id) {
                 continue;
@@ -331,12 +338,11 @@ impl Membership {
         // Of two nodes that start together, such a peer names the earlier one to the later one.
         let names_all =
             |known: &KnownPeer| known.view.is_complete && known.hears(&self.me) && !known.is_leaving(requires_users);
-        let accepting = self.configured.iter().filter(|peer| peer.is_up).filter_map(|peer| peer.id.as_deref());
         Contacts {
             knows_all: self.configured.iter().all(has_answered)
                 || self.heard_peers(now_ms).any(|(_, known)| names_all(known)),
             present: present.len(),
-            ignoring: accepting.filter(|id| !is_present(id)).count(),
+            ignoring: self.accepting().filter(|id| !is_present(id)).count(),
         }
     }
 
@@ -443,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_is_known_only_from_a_stopping_peer_stays_until_that_has_gone() {
+    fn a_member_that_is_known_only_from_a_stopping_peer_stays_until_neither_is_connected() {
         let mut membership = Membership::new(me(), hosts(2), TTL_MS, 0);
         membership.listener_proved(0, &"b".into());
         membership.dialer_proved(&peer("b", 7), REMOTE, 10);
@@ -452,8 +458,11 @@ mod tests {
         membership.set_view("b", View { peers: vec![reported], is_complete: true, is_unlisted: false }, REMOTE);
         membership.leaves("b", 20);
         assert_eq!(ids(&membership.advance(20).expect("b leaves")), ["a", "c"]);
+        membership.listener_proved(1, &"c".into());
+        membership.set_connections(|peer| peer == 1, |_| false);
+        assert!(membership.advance(30).is_none_or(|members| ids(&members) == ["a", "c"]), "b has gone");
         membership.set_connections(|_| false, |_| false);
-        assert_eq!(ids(&membership.advance(30).expect("b has gone")), ["a"]);
+        assert_eq!(ids(&membership.advance(40).expect("c has gone")), ["a"]);
     }
 
     #[test]

@@ -240,11 +240,11 @@ impl RoutedRequest {
 
     /// The node that was asked does not own the partition. It may know who does.
     fn follow(&mut self, owner: &str) -> Result<(), ApiError> {
-        // If the owner has just restarted, this shard may still have the link from before, which is about to be closed.
-        let has_left =
-            self.peers.mesh.members().iter().flat_map(|members| &members.leaving).any(|one| &*one.id == owner);
+        // The link to a former member is closed as soon as that is known to have restarted.
+        let is_member =
+            self.peers.mesh.members().iter().flat_map(|members| &members.members).any(|one| &*one.id == owner);
         let (now_ms, link) =
-            (self.peers.now_ms(), self.peers.links.get(owner).filter(|link| link.is_up() && !has_left));
+            (self.peers.now_ms(), self.peers.links.get(owner).filter(|link| link.is_up() && is_member));
         match (self.redirects.reject(now_ms, Rejection::Moved { names_owner: link.is_some() }), link) {
             (Redirect::Follow, Some(link)) => {
                 self.shorten_wait(now_ms);

@@ -29,6 +29,9 @@ const GRACE_MS: u64 = 20_000;
 /// it have been answered.
 const LEAVING_MIN_MS: u64 = 200;
 
+/// How long a peer may be silent while answers are due, before the link to it is closed.
+const SILENCE_TIMEOUT_MS: u64 = 7_000;
+
 /// No request may take longer. This covers the wait of a pop, and the time until a crashed member is noticed.
 const ANSWER_MAX_MS: u64 = 15_000;
 
@@ -105,8 +108,8 @@ struct Link {
     /// When the last of these frames arrives.
     last_arrivals_ms: [u64; 2],
     is_open: [bool; 2],
-    /// When the dialer last received something.
-    last_received_ms: u64,
+    /// When the dialer last received something, or sent its first request after all others had been answered.
+    silent_since_ms: u64,
 }
 
 /// A client's request, which is not answered yet.
@@ -370,7 +373,7 @@ impl World {
             in_flight: [VecDeque::new(), VecDeque::new()],
             last_arrivals_ms: [0; 2],
             is_open: [true; 2],
-            last_received_ms: now_ms,
+            silent_since_ms: now_ms,
         };
         self.links.insert(id, link);
         self.link_ids.insert((from, to), id);
@@ -449,8 +452,19 @@ impl World {
         self.link_ids.get(&(node, Self::node_of(to))).copied()
     }
 
+    fn are_answers_due(&self, link: u64) -> bool {
+        self.pending.range((link, 0)..=(link, u64::MAX)).next().is_some()
+    }
+
+    fn is_silent_for(&self, link: u64, time_ms: u64) -> bool {
+        self.are_answers_due(link) && self.now_ms >= self.links[&link].silent_since_ms + time_ms
+    }
+
     /// Sends a request over a link.
     fn ask(&mut self, link: u64, ask: Ask, pending: Pending) {
+        if !self.are_answers_due(link) {
+            self.links.get_mut(&link).expect("an open link").silent_since_ms = self.now_ms;
+        }
         let number = self.next_id();
         self.pending.insert((link, number), pending);
         self.send(link, true, Frame::Ask(number, ask));
@@ -461,6 +475,9 @@ impl World {
         let [dialer, listener] = state.ends;
         let way = if to_listener { (dialer.0, listener.0) } else { (listener.0, dialer.0) };
         if self.network.is_blocked(way.0, way.1) {
+            if self.is_silent_for(link, SILENCE_TIMEOUT_MS) {
+                self.close(link, false);
+            }
             // TCP retransmits it until it arrives.
             return self.plan(50, Event::Arrived { link, to_listener });
         }
@@ -468,7 +485,7 @@ impl World {
         let end = state.ends[usize::from(to_listener)];
         let is_open = state.is_open[usize::from(to_listener)];
         if !to_listener {
-            state.last_received_ms = self.now_ms;
+            state.silent_since_ms = self.now_ms;
         }
         if !self.is_running(end) {
             return;
@@ -516,6 +533,9 @@ impl World {
                 self.advance(node);
             }
             (Pending::Client { client, .. }, Some(PeerAnswer::Op(Answer::Moved(owner)))) => {
+                // The link to a former member is closed as soon as that is known to have restarted.
+                let members = &self.broker(node).members.as_ref().expect("the mesh has reported members").members;
+                let owner = owner.filter(|&owner| members.iter().any(|member| Self::node_of(&member.id) == owner));
                 self.rejected(node, client, Rejection::Moved { names_owner: owner.is_some() }, owner);
             }
             (Pending::Client { client, op }, Some(PeerAnswer::Op(answer))) => {
@@ -1115,10 +1135,7 @@ impl World {
         let members = broker.members.clone().expect("the mesh has reported members");
         for previous in broker.previous.members(now_ms) {
             let link = self.link_to(node, &previous.id);
-            let is_silent = link.is_some_and(|link| {
-                let waits = self.pending.range((link, 0)..=(link, u64::MAX)).next().is_some();
-                waits && now_ms >= self.links[&link].last_received_ms + SILENT_MAX_MS
-            });
+            let is_silent = link.is_some_and(|link| self.is_silent_for(link, SILENT_MAX_MS));
             if !members.members.iter().any(|member| member.id == previous.id) && is_silent {
                 self.broker(node).previous.pass_over(&previous.id);
             }
