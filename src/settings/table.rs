@@ -835,8 +835,8 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_SYNC_SECRET_PREVIOUS",
         Unset::Derived("none"),
         Kind::PreviousSecret(field!(mesh.previous_secret)),
-        "The previous QUEEN_SYNC_SECRET, which is still accepted during a rotation. The value is never shown. If \
-         it comes from a file, SIGHUP reads that again. The file may be empty.",
+        "While you rotate QUEEN_SYNC_SECRET, set this to the old secret, and the broker accepts both. It never shows the \
+         secret. If you keep it in a file, SIGHUP reloads the file, which may be empty.",
     ),
     setting(
         "QUEEN_MESH_LEGACY_HELLO",

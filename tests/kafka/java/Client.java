@@ -42,6 +42,9 @@ public class Client {
         if (getenv("KAFKA_GROUP_PROTOCOL") != null) {
             config.put("group.protocol", getenv("KAFKA_GROUP_PROTOCOL"));
         }
+        if (getenv("KAFKA_IN_FLIGHT") != null) {
+            config.put("max.in.flight.requests.per.connection", getenv("KAFKA_IN_FLIGHT"));
+        }
         if (getenv("KAFKA_CA") != null) {
             config.put("security.protocol", "SASL_SSL");
             var mechanism = getenv().getOrDefault("KAFKA_MECHANISM", "PLAIN");

@@ -252,7 +252,10 @@ class Librdkafka:
 
 class Java:
     def __init__(self, bootstrap):
-        command, environment = [*PROGRAMS["kafka-clients"], "produce", TOPIC], os.environ | {"KAFKA_BOOTSTRAP": bootstrap}
+        # Java limits the batches in flight per connection. With more than one, it can get so far ahead at a new leader
+        # that the partition no longer remembers a batch that the old leader has not answered.
+        environment = os.environ | {"KAFKA_BOOTSTRAP": bootstrap, "KAFKA_IN_FLIGHT": "1"}
+        command = [*PROGRAMS["kafka-clients"], "produce", TOPIC]
         self._process = subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, text=True, bufsize=1)
 
     def send(self, key, value):

@@ -7,7 +7,6 @@ import uuid
 import pytest
 from conftest import eventually, free_ports
 from kafka_cluster import query
-from kafka_node import FacadeNode
 from kafka_wire import LATEST, TOPIC_RESOURCE, ok, request
 from store_features import catch_up
 
@@ -44,7 +43,7 @@ def run_sql(node, store, statement):
     """Runs a statement on the node's database, and returns its first value as text. `@` stands for the schema."""
     if store:
         return query(store["DATABASE_URL"], statement.replace("@", "queen."))
-    catch_up(node.broker if isinstance(node, FacadeNode) else node)
+    catch_up(node)
     with contextlib.closing(sqlite3.connect(node._data_dir / "queen.db")) as file, file:
         return "".join(str(row[0]) for row in file.execute(statement.replace("@", "")))
 

@@ -21,8 +21,9 @@ def logged(node, text):
 
 def catch_up(node):
     """Returns once queen.db has all commits of the journal, as every read waits for that. So does a clean stop."""
-    if node._process.poll() is None:
-        node.call("GET", "resources/queues")
+    broker = getattr(node, "broker", node)
+    if broker._process.poll() is None:
+        broker.call("GET", "resources/queues")
 
 
 @pytest.fixture

@@ -185,7 +185,8 @@ impl Shard {
     pub(crate) fn cancel_here(&self, place: WaiterPosition) {
         match place {
             WaiterPosition::Parked(park) => {
-                self.engine.borrow_mut().cancel(park);
+                let now_ms = self.engine_now_ms();
+                self.engine.borrow_mut().cancel(now_ms, park);
                 // If the window of this pop held others back, the engine serves them at its next `advance`.
                 self.timers.rearm(self);
             }
@@ -280,7 +281,11 @@ impl Shard {
     /// Drops a consumer group of a queue.
     pub(crate) async fn drop_group_here(&self, key: &GroupKey) -> Answer {
         let mut drain = GroupDrain::default();
-        while !self.engine.borrow_mut().drain_group(key.tenant, &key.queue, &key.group, &mut drain, &mut &self.outlet) {
+        let mut drain_some = || {
+            let (now_ms, mut engine) = (self.engine_now_ms(), self.engine.borrow_mut());
+            engine.drain_group(now_ms, key.tenant, &key.queue, &key.group, &mut drain, &mut &self.outlet)
+        };
+        while !drain_some() {
             rt::yield_if_spent().await;
         }
         let now_ms = self.engine_now_ms();

@@ -428,7 +428,7 @@ impl World {
         let parked: Vec<_> = broker.parked.keys().filter(|requester| is_from_peer(requester)).copied().collect();
         for requester in parked {
             let (park, waiter) = broker.parked.remove(&requester).expect("just seen");
-            broker.engine.cancel(park);
+            broker.engine.cancel(now_ms, park);
             broker.waiters.remove(&waiter.0);
         }
         let deliveries: Vec<_> =

@@ -5,19 +5,21 @@ use queen_coop as coop;
 use queen_ids::TenantId;
 
 use super::{Engine, LEASE_BYTES, MESSAGE_WORK_BYTES};
-use crate::{GroupDrain, Sink};
+use crate::{GroupDrain, Millis, Sink};
 
 impl Engine {
     /// Prepares [`drop_group`](Self::drop_group) until the budget is spent: ends the group's waits and leases, and frees the
     /// messages that all other groups have consumed. Returns whether it is done.
     pub fn drain_group<S: Sink>(
         &mut self,
+        now_ms: Millis,
         tenant: TenantId,
         queue: &str,
         group: &str,
         drain: &mut GroupDrain,
         sink: &mut S,
     ) -> bool {
+        self.set_time(now_ms);
         let Some(queue) = self.find(tenant, queue) else { return true };
         let Some(group) = self.queues[queue].find_group(group) else { return true };
         self.release_group(queue, group, sink);

@@ -70,7 +70,8 @@ impl Engine {
 
     /// Cancels a parked pop whose client has gone, in O(1). Returns whether it was still parked. The sink is not called
     /// for it. If its window held others back, the next [`Engine::advance`] serves them, which is due at once.
-    pub fn cancel(&mut self, park: ParkId) -> bool {
+    pub fn cancel(&mut self, now_ms: Millis, park: ParkId) -> bool {
+        self.set_time(now_ms);
         if self.waiters.find(park).is_none() {
             return false;
         }

@@ -311,7 +311,7 @@ impl Node {
         let (part, call) = self.calls.0.remove(&waiter).unwrap();
         call.has_arrived.set(true);
         if let Some(park) = call.park.get() {
-            assert!(self.engines[part].cancel(park));
+            assert!(self.engines[part].cancel(self.steps, park));
             self.counts[1] += 1;
         } else if is_dropped && let Some((messages, claim)) = call.answer.take().unwrap().taken {
             self.engines[part].requeue(self.steps, claim, &mut self.calls);

@@ -357,15 +357,8 @@ impl World {
         let now_ms = self.model.now_ms;
         let name = |key: (usize, usize)| (TENANTS[key.0], QUEUES[key.1]);
         let mut used = None;
-        if matches!(
-            operation,
-            Operation::Cancel { .. }
-                | Operation::Close(_)
-                | Operation::Confirm(_)
-                | Operation::Release
-                | Operation::DropGroup { .. }
-        ) {
-            // These calls, and the draining of a group, take no time as a parameter: the engine uses that of the last call.
+        if matches!(operation, Operation::Close(_) | Operation::Confirm(_) | Operation::Release) {
+            // These calls take no time as a parameter: the engine uses that of the last call.
             self.turn(true);
         }
         match operation {
@@ -472,7 +465,7 @@ impl World {
             }
             Operation::Cancel { park, waiter } => {
                 let at = self.model.waiters.iter().position(|known| known.id == waiter);
-                assert_eq!(self.engine.cancel(park), at.is_some());
+                assert_eq!(self.engine.cancel(now_ms, park), at.is_some());
                 self.parks.retain(|known| known.1 != waiter);
                 if let Some(at) = at {
                     self.model.unpark(at);
@@ -524,7 +517,7 @@ impl World {
                 let mut drain = queen_ephemeral::GroupDrain::default();
                 for _ in 0..now_ms % 3 * (now_ms % 20) {
                     queen_coop::refill(1);
-                    self.engine.drain_group(tenant, queue, group_name, &mut drain, &mut outcome);
+                    self.engine.drain_group(now_ms, tenant, queue, group_name, &mut drain, &mut outcome);
                     self.engine.check_invariants();
                 }
                 queen_coop::refill(u32::MAX as usize);

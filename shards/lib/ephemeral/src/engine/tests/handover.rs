@@ -231,7 +231,7 @@ fn pops_that_wait_for_the_partition_alone_are_returned_to_the_caller() {
         wait_ms,
     };
     assert_eq!(taken.pops, [pop(3, "g", 4, false, 900), pop(5, QUEUE_MODE, 100, true, 1000)]);
-    assert!(!from.engine.cancel(park));
+    assert!(!from.engine.cancel(from.now_ms, park));
     assert!(from.answers().is_empty());
     // The new owner serves them from the adopted messages, and also pops of any partition.
     from.try_push("q", "x", &["a"]).expect("room");

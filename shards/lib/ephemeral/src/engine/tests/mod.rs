@@ -337,8 +337,8 @@ fn a_cancelled_pop_gets_nothing() {
     let mut bench = bench();
     let park = bench.park(1, WAIT);
     bench.park(2, WAIT);
-    assert!(bench.engine.cancel(park));
-    assert!(!bench.engine.cancel(park));
+    assert!(bench.engine.cancel(bench.now_ms, park));
+    assert!(!bench.engine.cancel(bench.now_ms, park));
     bench.push(&["a"]);
     assert_eq!(bench.answers(), [(2, vec!["a".to_owned()])]);
 }
@@ -479,7 +479,7 @@ fn a_pop_behind_a_cancelled_window_is_served_next() {
     let first = bench.park(1, WAIT);
     bench.park(2, Pop { batch: 1, ..WAIT });
     bench.push(&["a"]);
-    assert!(bench.engine.cancel(first));
+    assert!(bench.engine.cancel(bench.now_ms, first));
     bench.wait(0);
     assert_eq!(bench.answers(), [(2, vec!["a".to_owned()])]);
 }
