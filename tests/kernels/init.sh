@@ -57,7 +57,7 @@ blocked_threads() {
 
 exec </dev/ttyS1 >/dev/ttyS1 2>&1
 stty raw -echo
-# The shell's own `read` fails if a child stops or ends meanwhile.
-while printf '\n@status %d\n' $? && line=$(head -n 1); do
+# In a subshell, because this one's reads and writes fail if a child stops or ends meanwhile.
+while line=$(printf '\n@status %d\n' $? >&2 && head -n 1); do
     eval "$line" </dev/null
 done
