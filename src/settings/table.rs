@@ -835,8 +835,8 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_SYNC_SECRET_PREVIOUS",
         Unset::Derived("none"),
         Kind::PreviousSecret(field!(mesh.previous_secret)),
-        "While you rotate QUEEN_SYNC_SECRET, set this to the old secret, and the broker accepts both. It never shows the \
-         secret. If you keep it in a file, SIGHUP reloads the file, which may be empty.",
+        "While you rotate QUEEN_SYNC_SECRET, set this to the old secret, and the broker accepts both. It never \
+         shows the secret. If you keep it in a file, SIGHUP reloads the file, which may be empty.",
     ),
     setting(
         "QUEEN_MESH_LEGACY_HELLO",

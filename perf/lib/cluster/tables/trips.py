@@ -20,8 +20,8 @@ from ..kafka_client import TIMEOUT_S, config_for, library, new_topic
 from ..row import Bench, Measured, Row
 
 REPEATS = 3
-# For what the previous step has left to do in the background. Not 0.1: then a write's hint arrives just as the next step
-# begins, and the round trip that it starts would be counted for that step.
+# For what the previous step has left to do in the background. Not 0.1: then a write's hint arrives just as the
+# next step begins, and the round trip that it starts would be counted for that step.
 SETTLE_S = 0.06
 # A name, the trips that are wanted, and the action. The code between two steps is not counted.
 Steps = Iterator[tuple[str, int, Callable[[], object]]]
