@@ -316,6 +316,13 @@ impl Membership {
         }
     }
 
+    /// Whether a peer reports another process under an id whose last one has closed its connection here.
+    fn has_missed_a_restart(&self, now_ms: u64) -> bool {
+        self.heard_peers(now_ms).flat_map(|(_, reporter)| &reporter.view.peers).any(|peer| {
+            self.known.get(&*peer.server_id).is_some_and(|known| !known.is_connected && known.epoch != peer.epoch)
+        })
+    }
+
     /// This node's own peers in its view. One that has left and closed its connection holds nothing any more.
     fn listing(&self, present: &[Present]) -> Vec<HeardPeer> {
         let there = present.iter().filter(|one| !one.is_leaving || self.known[&one.member.id].is_connected);
@@ -354,7 +361,7 @@ impl Membership {
         self.add_reported(&mut present, requires_users, now_ms);
         self.startup.advance(self.contacts(&present, requires_users, now_ms), now_ms);
         let (is_starting, is_unlisted) = (!self.startup.is_serving(), self.startup == Startup::Unlisted);
-        let is_complete = !is_starting && present.len() == heard;
+        let is_complete = !is_starting && present.len() == heard && !self.has_missed_a_restart(now_ms);
         self.view = View { peers, is_complete, is_unlisted };
         let (leaving, staying): (Vec<_>, Vec<_>) = present.into_iter().partition(|one| one.is_leaving);
         let mut members: Vec<_> = staying.into_iter().map(|one| one.member).collect();
@@ -463,6 +470,27 @@ mod tests {
         assert!(membership.advance(30).is_none_or(|members| ids(&members) == ["a", "c"]), "b has gone");
         membership.set_connections(|_| false, |_| false);
         assert_eq!(ids(&membership.advance(40).expect("c has gone")), ["a"]);
+    }
+
+    #[test]
+    fn the_view_is_incomplete_while_only_a_peer_hears_a_node_that_has_restarted() {
+        let mut membership = Membership::new(me(), hosts(2), TTL_MS, 0);
+        for (index, id) in ["b", "c"].into_iter().enumerate() {
+            membership.listener_proved(index, &id.into());
+            membership.dialer_proved(&peer(id, 7), REMOTE, 10);
+        }
+        membership.leaves("c", 20);
+        membership.set_connections(|peer| peer == 0, |id| &**id == "b");
+        membership.advance(20);
+        assert!(membership.view().is_complete);
+        let http_addr = "http://c".to_owned();
+        let restarted = HeardPeer { server_id: "c".to_owned(), epoch: 8, http_addr, host: None, is_leaving: false };
+        membership.set_view("b", View { peers: vec![restarted], is_complete: true, is_unlisted: false }, REMOTE);
+        membership.advance(30);
+        assert!(!membership.view().is_complete);
+        membership.dialer_proved(&peer("c", 8), REMOTE, 40);
+        membership.advance(40);
+        assert!(membership.view().is_complete);
     }
 
     #[test]
