@@ -111,9 +111,9 @@ crate::queries! {
     GetSnapshot { group: GroupId } -> Vec<u8> as Size::Large;
     /// A tenant's groups by name, at most 100,000, or the one with this name. Those of HTTP's clients have no presence.
     ListGroups { tenant: TenantId, name: Option<Arc<str>> }
-        -> Vec<(Arc<str>, Option<Presence>)> as if name.is_some() { Size::Small } else { Size::Page };
+        -> Vec<(Arc<str>, Option<Presence>)> as if name.is_some() { Size::Small } else { Size::List };
     /// The later of a group's keys and cursors, in this queue or in all, by the names of the queues.
-    GetCommitted { group: GroupId, queue: Option<QueueId> } -> Vec<TopicOffsets> as Size::Page;
+    GetCommitted { group: GroupId, queue: Option<QueueId> } -> Vec<TopicOffsets> as Size::List;
     /// The next 1,000 groups of all tenants that have a snapshot, and either no live presence or a last takeover by this name.
     ListUnattended { after: Option<GroupId>, or_taken_by: Option<Arc<str>> } -> Vec<GroupId> as Size::Small;
     /// The next 1,000 groups of all tenants that have not been written for so long. `None` lists no group with offsets.
