@@ -284,7 +284,8 @@ impl Membership {
     }
 
     fn present_peers(&self, requires_users: bool, now_ms: u64) -> Vec<Present> {
-        let present = self.heard_peers(now_ms).map(|(id, known)| Present {
+        let current = self.heard_peers(now_ms).filter(|(id, _)| !self.is_succeeded(id, now_ms));
+        let present = current.map(|(id, known)| Present {
             member: Member::new(id, &known.http_addr, known.epoch)
                 .after_losses(known.losses)
                 .configured_as(self.host_of(id)),
@@ -308,6 +309,9 @@ impl Membership {
                 continue;
             }
             let known = self.known.get(id).filter(|known| known.epoch == peer.epoch);
+            if known.is_some() && self.is_succeeded(id, now_ms) {
+                continue;
+            }
             let member = Member::new(id, known.map_or(&peer.http_addr, |known| &known.http_addr), peer.epoch)
                 .after_losses(known.map_or(0, |known| known.losses))
                 .configured_as(self.host_of(id).or_else(|| peer.host.as_deref().map(Arc::from)));
@@ -316,11 +320,11 @@ impl Membership {
         }
     }
 
-    /// Whether a peer reports another process under an id whose last one has closed its connection here.
-    fn has_missed_a_restart(&self, now_ms: u64) -> bool {
-        self.heard_peers(now_ms).flat_map(|(_, reporter)| &reporter.view.peers).any(|peer| {
-            self.known.get(&*peer.server_id).is_some_and(|known| !known.is_connected && known.epoch != peer.epoch)
-        })
+    /// Whether the process that this node knows under an id has left and gone, and a peer already hears the next one.
+    fn is_succeeded(&self, id: &str, now_ms: u64) -> bool {
+        let gone = self.known.get(id).filter(|known| !known.is_connected && known.leaving_until_ms.is_some());
+        let mut reported = self.heard_peers(now_ms).flat_map(|(_, reporter)| &reporter.view.peers);
+        gone.is_some_and(|gone| reported.any(|peer| peer.server_id == id && peer.epoch != gone.epoch))
     }
 
     /// This node's own peers in its view. One that has left and closed its connection holds nothing any more.
@@ -361,7 +365,7 @@ impl Membership {
         self.add_reported(&mut present, requires_users, now_ms);
         self.startup.advance(self.contacts(&present, requires_users, now_ms), now_ms);
         let (is_starting, is_unlisted) = (!self.startup.is_serving(), self.startup == Startup::Unlisted);
-        let is_complete = !is_starting && present.len() == heard && !self.has_missed_a_restart(now_ms);
+        let is_complete = !is_starting && present.len() == heard;
         self.view = View { peers, is_complete, is_unlisted };
         let (leaving, staying): (Vec<_>, Vec<_>) = present.into_iter().partition(|one| one.is_leaving);
         let mut members: Vec<_> = staying.into_iter().map(|one| one.member).collect();
@@ -473,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn the_view_is_incomplete_while_only_a_peer_hears_a_node_that_has_restarted() {
+    fn a_restarted_node_is_a_member_as_soon_as_a_peer_hears_it() {
         let mut membership = Membership::new(me(), hosts(2), TTL_MS, 0);
         for (index, id) in ["b", "c"].into_iter().enumerate() {
             membership.listener_proved(index, &id.into());
@@ -486,7 +490,7 @@ mod tests {
         let http_addr = "http://c".to_owned();
         let restarted = HeardPeer { server_id: "c".to_owned(), epoch: 8, http_addr, host: None, is_leaving: false };
         membership.set_view("b", View { peers: vec![restarted], is_complete: true, is_unlisted: false }, REMOTE);
-        membership.advance(30);
+        assert_eq!(ids(&membership.advance(30).expect("c is back")), ["a", "b", "c"]);
         assert!(!membership.view().is_complete);
         membership.dialer_proved(&peer("c", 8), REMOTE, 40);
         membership.advance(40);
