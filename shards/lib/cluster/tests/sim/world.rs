@@ -1065,7 +1065,9 @@ impl World {
 
     // Time.
 
+    /// Time does not go back if `end_ms` has passed.
     pub fn run_until(&mut self, end_ms: u64) {
+        let end_ms = end_ms.max(self.now_ms);
         loop {
             let own_ms = self.events.first_key_value().map(|(&(at_ms, _), _)| at_ms);
             let next_ms = own_ms.into_iter().chain(self.network.next_ms()).min().filter(|&at_ms| at_ms <= end_ms);
