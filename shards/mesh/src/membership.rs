@@ -77,6 +77,10 @@ impl KnownPeer {
         (requires_users && self.lacks_users) || self.leaving_until_ms.is_some_and(|until_ms| self.heard_ms < until_ms)
     }
 
+    fn has_gone(&self, requires_users: bool) -> bool {
+        !self.is_connected && self.is_leaving(requires_users)
+    }
+
     fn hears(&self, me: &Identity) -> bool {
         self.view.peers.iter().any(|peer| peer.server_id == me.server_id && peer.epoch == me.epoch)
     }
@@ -284,7 +288,7 @@ impl Membership {
     }
 
     fn present_peers(&self, requires_users: bool, now_ms: u64) -> Vec<Present> {
-        let current = self.heard_peers(now_ms).filter(|(id, _)| !self.is_succeeded(id, now_ms));
+        let current = self.heard_peers(now_ms).filter(|(id, _)| !self.is_succeeded(id, requires_users, now_ms));
         let present = current.map(|(id, known)| Present {
             member: Member::new(id, &known.http_addr, known.epoch)
                 .after_losses(known.losses)
@@ -294,22 +298,29 @@ impl Membership {
         present.collect()
     }
 
+    /// The nodes that the peers say they hear.
+    ///
+    /// A node that has just started may know the others only from one that is stopping. Once that has gone, its reports
+    /// still hold for those that accept this node's connection. They come last, since the others' are newer.
+    fn reports(&self, requires_users: bool, now_ms: u64) -> impl Iterator<Item = &HeardPeer> {
+        let reports_of = |has_gone| {
+            self.heard_peers(now_ms)
+                .filter(move |(_, known)| !(requires_users && known.lacks_users))
+                .filter(move |(_, known)| known.has_gone(requires_users) == has_gone)
+                .flat_map(|(_, known)| &known.view.peers)
+        };
+        reports_of(false).chain(reports_of(true).filter(|peer| self.accepting().any(|id| id == peer.server_id)))
+    }
+
     /// Adds the nodes that only other members hear.
     fn add_reported(&self, present: &mut Vec<Present>, requires_users: bool, now_ms: u64) {
-        // A node that has just started may know the others only from one that is stopping. Once that has gone, its word
-        // still holds for those that accept this node's connection.
-        let is_credible = |reporter: &KnownPeer, peer: &HeardPeer| {
-            let has_gone = !reporter.is_connected && reporter.is_leaving(requires_users);
-            !has_gone || self.accepting().any(|id| id == peer.server_id)
-        };
-        let reporters = self.heard_peers(now_ms).filter(|(_, known)| !(requires_users && known.lacks_users));
-        for peer in reporters.flat_map(|(_, known)| known.view.peers.iter().filter(|peer| is_credible(known, peer))) {
+        for peer in self.reports(requires_users, now_ms) {
             let id = &*peer.server_id;
             if id == self.me.server_id || present.iter().any(|other| *other.member.id == *id) {
                 continue;
             }
             let known = self.known.get(id).filter(|known| known.epoch == peer.epoch);
-            if known.is_some() && self.is_succeeded(id, now_ms) {
+            if known.is_some() && self.is_succeeded(id, requires_users, now_ms) {
                 continue;
             }
             let member = Member::new(id, known.map_or(&peer.http_addr, |known| &known.http_addr), peer.epoch)
@@ -321,9 +332,9 @@ impl Membership {
     }
 
     /// Whether the process that this node knows under an id has left and gone, and a peer already hears the next one.
-    fn is_succeeded(&self, id: &str, now_ms: u64) -> bool {
-        let gone = self.known.get(id).filter(|known| !known.is_connected && known.leaving_until_ms.is_some());
-        let mut reported = self.heard_peers(now_ms).flat_map(|(_, reporter)| &reporter.view.peers);
+    fn is_succeeded(&self, id: &str, requires_users: bool, now_ms: u64) -> bool {
+        let gone = self.known.get(id).filter(|known| known.has_gone(requires_users));
+        let mut reported = self.reports(requires_users, now_ms);
         gone.is_some_and(|gone| reported.any(|peer| peer.server_id == id && peer.epoch != gone.epoch))
     }
 
@@ -426,6 +437,13 @@ mod tests {
         }
     }
 
+    /// The view of a peer that hears one node.
+    fn hearing(id: &str, epoch: u64) -> View {
+        let http_addr = format!("http://{id}");
+        let heard = HeardPeer { server_id: id.to_owned(), epoch, http_addr, host: None, is_leaving: false };
+        View { peers: vec![heard], is_complete: true, is_unlisted: false }
+    }
+
     fn ids(members: &Members) -> Vec<&str> {
         members.members.iter().map(|member| &*member.id).collect()
     }
@@ -464,14 +482,13 @@ mod tests {
         let mut membership = Membership::new(me(), hosts(2), TTL_MS, 0);
         membership.listener_proved(0, &"b".into());
         membership.dialer_proved(&peer("b", 7), REMOTE, 10);
-        let http_addr = "http://c".to_owned();
-        let reported = HeardPeer { server_id: "c".to_owned(), epoch: 7, http_addr, host: None, is_leaving: false };
-        membership.set_view("b", View { peers: vec![reported], is_complete: true, is_unlisted: false }, REMOTE);
+        membership.set_view("b", hearing("c", 7), REMOTE);
         membership.leaves("b", 20);
         assert_eq!(ids(&membership.advance(20).expect("b leaves")), ["a", "c"]);
         membership.listener_proved(1, &"c".into());
         membership.set_connections(|peer| peer == 1, |_| false);
-        assert!(membership.advance(30).is_none_or(|members| ids(&members) == ["a", "c"]), "b has gone");
+        membership.advance(30);
+        assert_eq!(ids(membership.snapshot()), ["a", "c"], "b has gone");
         membership.set_connections(|_| false, |_| false);
         assert_eq!(ids(&membership.advance(40).expect("c has gone")), ["a"]);
     }
@@ -487,14 +504,27 @@ mod tests {
         membership.set_connections(|peer| peer == 0, |id| &**id == "b");
         membership.advance(20);
         assert!(membership.view().is_complete);
-        let http_addr = "http://c".to_owned();
-        let restarted = HeardPeer { server_id: "c".to_owned(), epoch: 8, http_addr, host: None, is_leaving: false };
-        membership.set_view("b", View { peers: vec![restarted], is_complete: true, is_unlisted: false }, REMOTE);
+        membership.set_view("b", hearing("c", 8), REMOTE);
         assert_eq!(ids(&membership.advance(30).expect("c is back")), ["a", "b", "c"]);
         assert!(!membership.view().is_complete);
         membership.dialer_proved(&peer("c", 8), REMOTE, 40);
         membership.advance(40);
         assert!(membership.view().is_complete);
+    }
+
+    #[test]
+    fn the_report_of_a_peer_that_has_gone_does_not_hide_that_of_a_live_one() {
+        let mut membership = Membership::new(me(), hosts(3), TTL_MS, 0);
+        for (index, (id, reported_epoch)) in [("b", 7), ("c", 8)].into_iter().enumerate() {
+            membership.listener_proved(index, &id.into());
+            membership.dialer_proved(&peer(id, 7), REMOTE, 10);
+            membership.set_view(id, hearing("d", reported_epoch), REMOTE);
+        }
+        membership.listener_proved(2, &"d".into());
+        membership.leaves("b", 20);
+        membership.set_connections(|peer| peer > 0, |id| &**id == "c");
+        let members = membership.advance(20).expect("b has gone");
+        assert_eq!((ids(&members), members.members[2].epoch), (vec!["a", "c", "d"], 8));
     }
 
     #[test]
