@@ -164,7 +164,7 @@ impl Edge {
                 Answer::Taken
             }
             Ask::RefuseClients => {
-                self.engine.borrow_mut().release_waiters(&mut &self.outlet);
+                self.engine.borrow_mut().release_waiters(self.engine_now_ms(), &mut &self.outlet);
                 self.timeouts.wake_all();
                 self.rembus.close_links();
                 Answer::Taken

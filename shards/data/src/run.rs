@@ -35,7 +35,7 @@ const DRAIN_TICK: Duration = Duration::from_millis(5);
 /// When the listener cannot be opened, or the [stored users](crate::Node::users_error) forbid serving.
 pub async fn run(mut init: ShardInit, stop: impl Future<Output = ()>, listening: impl FnOnce()) -> std::io::Result<()> {
     let unix_socket = init.unix_socket.take().map(rt::TcpListener::of_unix).transpose()?;
-    let keeper = init.keeper;
+    let keeper = init.keeper.clone();
     let (shard, declared) = Shard::new(init, Route::ALL.len());
     let peers = Rc::new(Peers::new(Rc::clone(&shard)));
     let edge = Rc::new(Edge::new(Rc::clone(&peers)));
@@ -120,7 +120,7 @@ impl Edge {
             // answered.
             self.release_parked_pops();
         }
-        self.engine.borrow_mut().release_waiters(&mut &self.outlet);
+        self.engine.borrow_mut().release_waiters(self.engine_now_ms(), &mut &self.outlet);
         self.timeouts.wake_all();
         let since_ms = self.now_ms();
         let is_done = || {

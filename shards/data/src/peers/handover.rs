@@ -176,7 +176,7 @@ impl Peers {
     /// Releases all parked pops. Each goes again to the owner of its partition, which may still be this node.
     pub(crate) fn release_parked_pops(&self) {
         self.outlet.set_release_error(Some(ApiError::owner_moved()));
-        self.engine.borrow_mut().release_pops(&mut &self.outlet);
+        self.engine.borrow_mut().release_pops(self.engine_now_ms(), &mut &self.outlet);
         self.outlet.set_release_error(None);
     }
 

@@ -315,7 +315,7 @@ impl Shard {
                 tracing::warn!("ephemeral queues disabled by an operator, on every broker that uses the store");
             }
             self.outlet.set_release_error(Some(ApiError::ephemeral_disabled()));
-            self.engine.borrow_mut().release_waiters(&mut &self.outlet);
+            self.engine.borrow_mut().release_waiters(self.engine_now_ms(), &mut &self.outlet);
             self.outlet.set_release_error(None);
         }
         if !was_enabled && control.ephemeral_enabled && self.id() == 0 {
@@ -374,7 +374,7 @@ impl Shard {
                 && let Err(refusal) = self.check_grant_of(Some(control), tenant)
             {
                 self.outlet.set_release_error(Some(refusal));
-                self.engine.borrow_mut().release_waiters_of(tenant, &mut &self.outlet);
+                self.engine.borrow_mut().release_waiters_of(self.engine_now_ms(), tenant, &mut &self.outlet);
             }
         }
         self.outlet.set_release_error(None);

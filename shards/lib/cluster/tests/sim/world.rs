@@ -300,9 +300,10 @@ impl World {
     /// Releases all parked pops, which are then sent to their owners again. If the node is stopping, its own clients
     /// get an empty answer instead.
     fn release_pops(&mut self, node: usize) {
+        let now_ms = self.now_ms;
         let broker = self.broker(node);
         let is_stopping = broker.is_stopping;
-        broker.engine.release_pops(&mut broker.out);
+        broker.engine.release_pops(now_ms, &mut broker.out);
         while let Some(result) = self.broker(node).out.results.pop_front() {
             let broker = self.broker(node);
             let requester = broker.waiters.remove(&result.waiter.0).expect("a known waiter");

@@ -84,20 +84,22 @@ impl Engine {
     }
 
     /// Answers every parked pop with an empty delivery and every inbox without a reply, because the node stops.
-    pub fn release_waiters<S: Sink>(&mut self, sink: &mut S) {
-        self.release_pops(sink);
+    pub fn release_waiters<S: Sink>(&mut self, now_ms: Millis, sink: &mut S) {
+        self.release_pops(now_ms, sink);
         self.release_inboxes(sink);
     }
 
     /// Answers every parked pop with an empty delivery. Inboxes stay open.
-    pub fn release_pops<S: Sink>(&mut self, sink: &mut S) {
+    pub fn release_pops<S: Sink>(&mut self, now_ms: Millis, sink: &mut S) {
+        self.set_time(now_ms);
         for index in self.waiters.indexes() {
             self.answer_empty(index, sink);
         }
     }
 
     /// As [`release_waiters`](Self::release_waiters), for one tenant.
-    pub fn release_waiters_of<S: Sink>(&mut self, tenant: TenantId, sink: &mut S) {
+    pub fn release_waiters_of<S: Sink>(&mut self, now_ms: Millis, tenant: TenantId, sink: &mut S) {
+        self.set_time(now_ms);
         for index in self.waiters.indexes() {
             let queue = self.waiters.get(index).queue;
             if self.tenants.id(self.queues[queue].tenant) == tenant {

@@ -357,8 +357,8 @@ impl World {
         let now_ms = self.model.now_ms;
         let name = |key: (usize, usize)| (TENANTS[key.0], QUEUES[key.1]);
         let mut used = None;
-        if matches!(operation, Operation::Close(_) | Operation::Confirm(_) | Operation::Release) {
-            // These calls take no time as a parameter: the engine uses that of the last call.
+        if matches!(operation, Operation::Confirm(_)) {
+            // A confirmation follows its pop at once, so the engine uses the time of the last call.
             self.turn(true);
         }
         match operation {
@@ -547,7 +547,7 @@ impl World {
                 self.model.tenant_limits[tenant] = limit.filter(|_| tenant > 0);
             }
             Operation::Release => {
-                self.engine.release_waiters(&mut outcome);
+                self.engine.release_waiters(now_ms, &mut outcome);
                 assert_eq!(outcome.popped.len(), self.model.waiters.len());
                 for (waiter, got, _) in std::mem::take(&mut outcome.popped) {
                     assert!(got.is_empty());

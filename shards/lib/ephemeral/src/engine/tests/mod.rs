@@ -348,7 +348,7 @@ fn a_stop_answers_every_parked_pop_with_an_empty_delivery() {
     let mut bench = bench();
     bench.park(1, WAIT);
     bench.park(2, Pop { partition: Some("x"), ..WAIT });
-    bench.engine.release_waiters(&mut bench.sink);
+    bench.engine.release_waiters(bench.now_ms, &mut bench.sink);
     assert_eq!(bench.answers(), [(1, vec![]), (2, vec![])]);
     assert_eq!(bench.engine.stats().parked, 0);
 }
