@@ -135,6 +135,7 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
     let is_store_shared = matches!(settings.storage.config(), DatabaseConfig::Postgres(_));
     mesh::log(&settings, &mesh_config, is_store_shared);
     let needs_stored_operator = settings.users.operator_key.is_none() && !settings.jwt.enabled;
+    let keeper = KeeperConfig { is_store_shared, needs_stored_operator, store_found_users: Arc::default() };
     let node =
         Node::new(config, AccessConfig { auth, tls, cluster }, lines, env!("CARGO_PKG_VERSION"), boot_epoch, shards);
     roles::log(&node, &roles);
@@ -143,13 +144,16 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
         Box::new(move |event| node.record_store_event(event))
     };
     let tier = settings.tier.config()?;
-    let (store, declared) =
-        Store::open(store_config(&settings, tier), data_dir.path(), on_event).map_err(|error| match error {
-            StoreError::Sqlite(SqliteError::Executor(error)) | StoreError::Postgres(PostgresError::Executor(error)) => {
-                ServeError::of_executor(error, executors)
-            }
-            error => error.into(),
-        })?;
+    let mut store_config = store_config(&settings, tier);
+    if let (DatabaseConfig::Postgres(postgres), false) = (&mut store_config.database, settings.users.enabled) {
+        postgres.refuse_users(Arc::clone(&keeper.store_found_users));
+    }
+    let (store, declared) = Store::open(store_config, data_dir.path(), on_event).map_err(|error| match error {
+        StoreError::Sqlite(SqliteError::Executor(error)) | StoreError::Postgres(PostgresError::Executor(error)) => {
+            ServeError::of_executor(error, executors)
+        }
+        error => error.into(),
+    })?;
     tracing::info!("connections: at most {max_connections}, of {} open files", open_files);
     if option_env!("LIBSQLITE3_FLAGS").is_none() && matches!(settings.storage.config(), DatabaseConfig::Sqlite) {
         // `cargo install --git` does not read .cargo/config.toml.
@@ -213,7 +217,7 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
             store,
             mesh,
             declared,
-            keeper: KeeperConfig { is_store_shared, needs_stored_operator },
+            keeper: keeper.clone(),
             unix_socket: unix_socket.take(),
         };
         let hosted = HostedRoles {

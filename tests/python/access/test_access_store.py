@@ -397,6 +397,23 @@ def test_a_broker_without_users_starts_only_once_the_store_has_none(site, add, r
     Caller(site.start({}).url, None).ok("POST", "/api/v1/ephemeral/push", MESSAGE)
 
 
+def test_a_broker_without_users_that_starts_in_an_outage_delivers_nothing_while_the_store_has_any(cluster):
+    admin = cluster.start().admin
+    admin.add_user("ann")
+    admin.ok("POST", "/api/v1/push", {"items": [{"queue": "private", "payload": 1}]})
+    with outage(cluster.url):
+        anybody = Caller(cluster.start({}, kind=UnreadyNode).url, None)
+
+    def is_refused_for_good():
+        status, answer = anybody.call("GET", "/api/v1/pop/queue/private")
+        assert status == 503, answer
+        return answer["code"] == "auth_unavailable"
+
+    eventually("the refusal", is_refused_for_good)
+    eventually("the removal", lambda: admin.call("DELETE", f"{ACCESS}/users/ann")[0] == 200)
+    eventually("the message", lambda: anybody.call("GET", "/api/v1/pop/queue/private")[0] == 200)
+
+
 async def test_a_running_broker_without_users_refuses_all_clients_while_the_store_has_any(cluster, start_node):
     admin, node = cluster.start().admin, start_node(**cluster.settings)
     anybody, wire, link = Caller(node.url, None), node.connect(), await Link.open(node, "early")

@@ -12,6 +12,7 @@
 
 use std::{
     rc::{Rc, Weak},
+    sync::atomic::Ordering,
     task::{Poll, Waker},
     time::{Duration, Instant},
 };
@@ -25,13 +26,13 @@ use crate::{
     connection::{
         access::Purpose,
         encoding::{self, REMEDY as ENCODING_REMEDY},
-        session::QueryError,
+        session::{QueryError, Session},
     },
     migrations::{
         schema::{self, SchemaError},
         sequences,
     },
-    queries::{declarations, features},
+    queries::{declarations, features, users::HAS_USERS},
     server::Server,
 };
 
@@ -94,6 +95,7 @@ impl Server {
             }
         })?;
         if !self.had_schema.get() {
+            self.check_users(&session).await?;
             sequences::raise(&session).await.map_err(|error| error.to_string())?;
         }
         self.had_schema.set(true);
@@ -102,6 +104,14 @@ impl Server {
         self.pool.add(&pooled);
         self.changer.pooled.replace(Some(pooled));
         Ok(written)
+    }
+
+    /// Fails if the database has users whom this broker would ignore.
+    async fn check_users(&self, session: &Session) -> Result<(), Box<str>> {
+        let Some(found) = &self.access.config.found_users else { return Ok(()) };
+        let has_users = session.finds(&HAS_USERS, &[]).await.map_err(|error| error.to_string())?;
+        found.store(has_users, Ordering::Relaxed);
+        if has_users { Err("it has users or rules, and this broker lacks QUEEN_USERS=true".into()) } else { Ok(()) }
     }
 
     /// Waits until the server answers again.

@@ -15,7 +15,11 @@ mod refusal;
 mod replica;
 mod worker;
 
-use std::{rc::Rc, sync::Arc, time::Duration};
+use std::{
+    rc::Rc,
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 use queen_auth::{Authenticator, Edit, EditError, Edited, Table};
@@ -40,12 +44,14 @@ const KEEPER: ShardId = 0;
 const BOOT_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 /// What the shard that keeps the table has to know.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct KeeperConfig {
     /// Whether other brokers may write to the store.
     pub is_store_shared: bool,
     /// Whether neither a key nor a JWT can make somebody an operator.
     pub needs_stored_operator: bool,
+    /// Set while the store refuses to use its database, because that has users and this broker lacks `QUEEN_USERS`.
+    pub store_found_users: Arc<AtomicBool>,
 }
 
 /// Edits of a tenant's users, rules and quotas. Their author may alter its cluster.
@@ -120,7 +126,7 @@ impl Shard {
                 return Err(UsersError::Ignored);
             }
             if config.is_store_shared {
-                rt::spawn_local(refusal::watch(Rc::clone(self))).detach();
+                rt::spawn_local(refusal::watch(Rc::clone(self), config.store_found_users)).detach();
                 return Ok(());
             }
             // Nothing would look again.

@@ -1,7 +1,14 @@
 //! What a broker without `QUEEN_USERS` does about users: it serves nobody while its store has any, since it would ignore them.
 //! While another broker of its cluster has any, it serves no ephemeral queues.
 
-use std::{rc::Rc, sync::atomic::Ordering, time::Duration};
+use std::{
+    rc::Rc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use queen_contracts::{Feature, queries::reads::HasUsers};
 use queen_runtime as rt;
@@ -55,11 +62,12 @@ pub(super) async fn has_users(shard: &Shard) -> Result<bool, UsersError> {
 }
 
 /// Begins and ends the refusal, for as long as the shard runs. An outage changes nothing.
-pub(super) async fn watch(shard: Rc<Shard>) {
+pub(super) async fn watch(shard: Rc<Shard>, store_found_users: Arc<AtomicBool>) {
     rt::name_task("users");
     loop {
         rt::sleep(INTERVAL).await;
-        let Ok(refuses) = has_users(&shard).await else { continue };
+        let found = if store_found_users.load(Ordering::Relaxed) { Ok(true) } else { has_users(&shard).await };
+        let Ok(refuses) = found else { continue };
         match (shard.node.ignores_users.swap(refuses, Ordering::Relaxed), refuses) {
             (false, true) => {
                 tracing::error!("refusing all clients: {}", UsersError::Ignored);

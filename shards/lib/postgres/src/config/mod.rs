@@ -3,7 +3,15 @@
 pub(crate) mod conninfo;
 mod parameters;
 
-use std::{fmt, net::IpAddr, ops::RangeInclusive, path::PathBuf, str::FromStr, time::Duration};
+use std::{
+    fmt,
+    net::IpAddr,
+    ops::RangeInclusive,
+    path::PathBuf,
+    str::FromStr,
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use tokio_postgres::config::ChannelBinding;
 
@@ -118,6 +126,8 @@ pub struct PostgresConfig {
     pub(crate) body_group_bytes: usize,
     pub(crate) named_statements: Option<bool>,
     pub(crate) apply_schema: bool,
+    /// See [`refuse_users`](Self::refuse_users).
+    pub(crate) found_users: Option<Arc<AtomicBool>>,
 }
 
 /// A server that may be the primary.
@@ -218,6 +228,12 @@ impl PostgresConfig {
         Self::new(conninfo::parse(url)?, options)
     }
 
+    /// For a broker that enforces no rules: a database that was unavailable at boot stays so while it has users, rules or
+    /// client quotas. `found` is set meanwhile.
+    pub fn refuse_users(&mut self, found: Arc<AtomicBool>) {
+        self.found_users = Some(found);
+    }
+
     /// What this broker may do to the schema. `had_schema` tells whether it has seen the schema since its start.
     pub(crate) fn apply(&self, had_schema: bool) -> Apply {
         match (self.apply_schema, had_schema) {
@@ -253,6 +269,7 @@ impl PostgresConfig {
             body_group_bytes,
             named_statements,
             apply_schema,
+            found_users: None,
         };
         parameters::apply(&mut config, parameters)?;
         Ok(config)

@@ -40,7 +40,7 @@ mod topics;
 mod traces;
 mod unfinished;
 mod usage;
-mod users;
+pub(crate) mod users;
 pub(crate) mod values;
 
 use std::borrow::Borrow;

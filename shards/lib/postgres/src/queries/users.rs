@@ -25,7 +25,7 @@ macro_rules! is_restored {
     };
 }
 
-const HAS_USERS: Sql = Sql {
+pub(crate) const HAS_USERS: Sql = Sql {
     text: concat!(
         "SELECT FROM queen.access_head WHERE ",
         is_restored!(),
