@@ -121,6 +121,13 @@ fn two_groups_read_after_a_restart(limit_bytes: u64, partitions: usize, database
     rig.push(partitions, per_customer);
     rig.restart();
     rig.assert_all_are_read(partitions, 2, "/api/v1/pop/queue/q?");
+    rig.for_each(2, |client, group| {
+        let view = retried(client, None, &format!("/api/v1/resources/queues?view=offsets&group=g{group}"));
+        let offsets = view["queues"][0]["offsets"].as_array().expect("a list");
+        // No more have an index in Kafka.
+        assert_eq!(offsets.len(), partitions.min(100_000));
+        assert_eq!(offsets.iter().find(|of| of["offset"] != 1), None);
+    });
 }
 
 /// `QUEEN_TEST_PARTITIONS` sets another number.
@@ -130,7 +137,7 @@ fn million() -> usize {
 
 #[test]
 fn two_groups_read_more_partitions_than_fit_after_a_restart() {
-    two_groups_read_after_a_restart(LOW_LIMIT, 8_000, None);
+    two_groups_read_after_a_restart(LOW_LIMIT, 10_500, None);
 }
 
 #[test]

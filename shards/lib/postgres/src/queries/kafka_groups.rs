@@ -11,7 +11,7 @@ use queen_contracts::queries::{
 use queen_ids::TenantId;
 use queen_model::{
     groups::ChangedGroup,
-    id::{PartitionId, QueueId, Uuid},
+    id::{QueueId, Uuid},
     kafka::{
         group_json::TopicOffsets,
         groups::{
@@ -22,7 +22,9 @@ use queen_model::{
 };
 use queen_storage::{
     facade,
-    facade::{CursorGroups, CursorOffsets, IdleCursorGroups, ReadPresence, WriteCursors},
+    facade::{
+        CursorGroups, CursorOffsets, IdleCursorGroups, PartitionOffsets, ReadPresence, RegisteredQueues, WriteCursors,
+    },
     random,
 };
 use tokio_postgres::{
@@ -202,20 +204,27 @@ const CURSORS: Sql = Sql {
     types: &[Type::UUID_ARRAY, Type::TEXT],
 };
 
-/// A group's cursors in these queues, and its start positions where it has none.
-const POSITIONS: Sql = Sql {
-    text: concat!(
-        "SELECT p.queue_id, p.id, coalesce(c.next, greatest(p.log_start, ",
-        offset_at_time!("p.id", "g.from_us", if "g.from_us > 0"),
-        ")), coalesce(c.note, '')
-        FROM queen.partition p LEFT JOIN LATERAL ",
-        group_by_name!("p.queue_id", "$2"),
-        " g ON true LEFT JOIN LATERAL (SELECT c.* FROM queen.cursor c WHERE ",
-        newest_cursor!("p.id", "$2"),
-        ") c ON true WHERE p.queue_id = ANY($1) AND (c.next IS NOT NULL OR NOT g.by_kafka OR g.mode <> 'all')"
-    ),
-    types: &[Type::UUID_ARRAY, Type::TEXT],
-};
+/// The cursors of the group `$2` in the partitions whose `$key` is in `$1`, and its start positions where it has none.
+macro_rules! positions_by {
+    ($key:literal) => {
+        concat!(
+            "SELECT p.queue_id, p.id, coalesce(c.next, greatest(p.log_start, ",
+            offset_at_time!("p.id", "g.from_us", if "g.from_us > 0"),
+            ")), coalesce(c.note, '')
+            FROM queen.partition p LEFT JOIN LATERAL ",
+            group_by_name!("p.queue_id", "$2"),
+            " g ON true LEFT JOIN LATERAL (SELECT c.* FROM queen.cursor c WHERE ",
+            newest_cursor!("p.id", "$2"),
+            ") c ON true WHERE ",
+            $key,
+            " = ANY($1) AND (c.next IS NOT NULL OR NOT g.by_kafka OR g.mode <> 'all')"
+        )
+    };
+}
+
+const QUEUE_POSITIONS: Sql =
+    Sql { text: concat!(positions_by!("p.queue_id"), " LIMIT $3"), types: &[Type::UUID_ARRAY, Type::TEXT, Type::INT8] };
+const PARTITION_POSITIONS: Sql = Sql { text: positions_by!("p.id"), types: &[Type::UUID_ARRAY, Type::TEXT] };
 
 /// Writes offsets of the group `$2` if `owned` has a row, in the order of [`super::groups`]: existing cursors, new ones,
 /// registrations, and the notes for other brokers. Returns the rows for [`changed_groups`].
@@ -330,17 +339,29 @@ pub(crate) struct StoredOffsets {
     has_staged: bool,
 }
 
+impl Run<RegisteredQueues<'_>> for Session {
+    async fn run(&self, &RegisteredQueues { group }: &RegisteredQueues<'_>) -> Result<Vec<QueueId>, QueryError> {
+        query_group(self, &REGISTERED, group).await?.iter().map(|row| id(row, 0)).collect()
+    }
+}
+
 impl Run<CursorOffsets<'_>> for Session {
-    async fn run(&self, &CursorOffsets { group, queues }: &CursorOffsets<'_>) -> Result<Vec<QueueOffsets>, QueryError> {
-        let queues = match queues {
-            Some(queues) => queues,
-            None => &query_group(self, &REGISTERED, group)
-                .await?
-                .iter()
-                .map(|row| id(row, 0))
-                .collect::<Result<Vec<_>, _>>()?,
-        };
-        Ok(offsets(self, group, queues, None).await?.queues)
+    async fn run(
+        &self,
+        &CursorOffsets { group, queues, limit }: &CursorOffsets<'_>,
+    ) -> Result<Vec<QueueOffsets>, QueryError> {
+        Ok(offsets(self, group, queues, (&QUEUE_POSITIONS, &[&ids(queues), &&*group.name, &i64::from(limit)]))
+            .await?
+            .queues)
+    }
+}
+
+impl Run<PartitionOffsets<'_>> for Session {
+    async fn run(
+        &self,
+        &PartitionOffsets { group, partitions }: &PartitionOffsets<'_>,
+    ) -> Result<Vec<OffsetRow>, QueryError> {
+        self.rows(&PARTITION_POSITIONS, &[&ids(partitions), &group], offset_row).await
     }
 }
 
@@ -448,28 +469,33 @@ fn presence(row: &Row) -> Result<Option<Presence>, QueryError> {
     Ok(Some(Presence { state, members, generation, protocol_type: text(row, 3)?, group_type }.after(get(row, 4)?)))
 }
 
-/// A group's offsets in those of the queues that exist. With `partitions`, only their cursors are read.
+fn ids(ids: &[Uuid]) -> Vec<Id> {
+    ids.iter().copied().map(Id).collect()
+}
+
+fn offset_row(row: &Row) -> Result<OffsetRow, QueryError> {
+    Ok(OffsetRow { partition: id(row, 1)?, next: count(row, 2)?, note: get(row, 3)? })
+}
+
+/// A group's offsets in those of the queues that exist, with the cursors that a statement selects.
 async fn offsets(
     session: &Session,
     group: &GroupId,
     queues: &[QueueId],
-    partitions: Option<&[PartitionId]>,
+    cursors: (&Sql, &[&(dyn ToSql + Sync)]),
 ) -> Result<StoredOffsets, QueryError> {
     if queues.is_empty() {
         return Ok(StoredOffsets::default());
     }
-    let ids = |ids: &[Uuid]| ids.iter().copied().map(Id).collect::<Vec<_>>();
-    let (sql, keys) = partitions.map_or((&POSITIONS, queues), |partitions| (&CURSORS, partitions));
     let (tenant, name) = (Id::from(group.tenant), &*group.name);
-    let [ranges, cursors] =
-        session.queries([(&RANGES, &[&ids(queues), &name, &tenant]), (sql, &[&ids(keys), &name])]).await?;
+    let [ranges, cursors] = session.queries([(&RANGES, &[&ids(queues), &name, &tenant]), cursors]).await?;
     let mut offsets = Vec::with_capacity(ranges.len());
     for row in &ranges {
         offsets.push(QueueOffsets { queue: id(row, 0)?, ranges: Ranges::parse(get(row, 1)?), cursors: Vec::new() });
     }
     for row in &cursors {
         if let Ok(at) = offsets.binary_search_by_key(&id(row, 0)?, |offsets| offsets.queue) {
-            offsets[at].cursors.push(OffsetRow { partition: id(row, 1)?, next: count(row, 2)?, note: get(row, 3)? });
+            offsets[at].cursors.push(offset_row(row)?);
         }
     }
     Ok(StoredOffsets { queues: offsets, has_staged: ranges.first().map_or(Ok(false), |row| get(row, 2))? })
@@ -478,7 +504,7 @@ async fn offsets(
 /// The stored offsets that a write is compared with.
 pub(crate) async fn stored_offsets(session: &Session, write: &GroupWrite) -> Result<StoredOffsets, QueryError> {
     let (queues, partitions) = write.scope();
-    offsets(session, &write.group, &queues, Some(&partitions)).await
+    offsets(session, &write.group, &queues, (&CURSORS, &[&ids(&partitions), &&*write.group.name])).await
 }
 
 impl Run<WriteCursors<'_>> for Session {

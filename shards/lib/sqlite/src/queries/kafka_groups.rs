@@ -22,7 +22,10 @@ use queen_model::{
 };
 use queen_storage::{
     facade,
-    facade::{CursorGroups, CursorOffsets, IdleCursorGroups, ReadPresence, StageOffsets, WriteCursors},
+    facade::{
+        CursorGroups, CursorOffsets, IdleCursorGroups, PartitionOffsets, ReadPresence, RegisteredQueues, StageOffsets,
+        WriteCursors,
+    },
     random,
 };
 use rusqlite::{Connection, OptionalExtension, Result, Row, params};
@@ -41,20 +44,39 @@ const HAS_SNAPSHOT: &str =
 const CURSOR: &str = "SELECT p.queue_id, p.id, c.next, coalesce(c.note, x'') FROM partition p
     CROSS JOIN cursor c ON c.partition_id = p.id AND c.group_name = ?2 WHERE p.id = ?1";
 
-/// A group's cursors in a queue, and its start positions where it has none.
+/// A group's cursors, and its start positions where it has none. It needs one more condition, on the partitions.
 const POSITIONS: &str = "SELECT p.queue_id, p.id, coalesce(c.next, max(p.log_start, coalesce((
         SELECT s.stable FROM segment_end s WHERE g.from_us > 0 AND s.partition_id = p.id AND s.stamp_us < g.from_us
         ORDER BY s.base DESC LIMIT 1), 0))), coalesce(c.note, x'')
     FROM partition p LEFT JOIN queue_group g ON g.queue_id = p.queue_id AND g.group_name = ?2
     LEFT JOIN cursor c ON c.partition_id = p.id AND c.group_name = ?2
-    WHERE p.queue_id = ?1 AND (c.next IS NOT NULL OR NOT g.by_kafka OR g.mode <> 'all')";
+    WHERE (c.next IS NOT NULL OR NOT g.by_kafka OR g.mode <> 'all')";
+
+impl Run<RegisteredQueues<'_>> for File<'_> {
+    async fn run(&self, &RegisteredQueues { group }: &RegisteredQueues<'_>) -> Result<Vec<QueueId>> {
+        registered_queues(self.connection, group)
+    }
+}
 
 impl Run<CursorOffsets<'_>> for File<'_> {
-    async fn run(&self, &CursorOffsets { group, queues }: &CursorOffsets<'_>) -> Result<Vec<QueueOffsets>> {
-        match queues {
-            Some(queues) => offsets(self.connection, group, queues, None),
-            None => offsets(self.connection, group, &registered_queues(self.connection, group)?, None),
+    async fn run(&self, &CursorOffsets { group, queues, mut limit }: &CursorOffsets<'_>) -> Result<Vec<QueueOffsets>> {
+        let sql = format!("{POSITIONS} AND p.queue_id = ?1 LIMIT ?3");
+        let mut offsets = offsets(self.connection, group, queues, &[])?;
+        for of in &mut offsets {
+            of.cursors = self.connection.all(&sql, params![of.queue.0, group.name, limit], offset_row)?;
+            limit -= of.cursors.len() as u32;
         }
+        Ok(offsets)
+    }
+}
+
+impl Run<PartitionOffsets<'_>> for File<'_> {
+    async fn run(&self, &PartitionOffsets { group, partitions }: &PartitionOffsets<'_>) -> Result<Vec<OffsetRow>> {
+        let sql = format!("{POSITIONS} AND p.id = ?1");
+        partitions
+            .iter()
+            .filter_map(|id| self.connection.first(&sql, params![id.0, group], offset_row).transpose())
+            .collect()
     }
 }
 
@@ -239,12 +261,16 @@ fn presence(row: &Row<'_>, now_us: i64) -> Result<Option<Presence>> {
     Ok(Some(presence.after(now_us - row.get::<_, i64>(4)?)))
 }
 
-/// A group's offsets in those of the queues that exist. With `partitions`, only their cursors are read.
+fn offset_row(row: &Row<'_>) -> Result<OffsetRow> {
+    Ok(OffsetRow { partition: columns::id(row, 1)?, next: columns::count(row, 2)?, note: row.get(3)? })
+}
+
+/// A group's offsets in those of the queues that exist, with its cursors in these partitions.
 fn offsets(
     connection: &Connection,
     group: &GroupId,
     queues: &[QueueId],
-    partitions: Option<&[PartitionId]>,
+    partitions: &[PartitionId],
 ) -> Result<Vec<QueueOffsets>> {
     let mut ranges = connection.prepare_cached(
         "SELECT coalesce(g.kafka_ranges, '') FROM queue q
@@ -256,17 +282,12 @@ fn offsets(
         offsets.extend(text.map(|text| QueueOffsets { queue, ranges: Ranges::parse(&text), cursors: Vec::new() }));
     }
     offsets.sort_by_key(|offsets| offsets.queue);
-    let (sql, keys) = partitions.map_or((POSITIONS, queues), |partitions| (CURSOR, partitions));
-    let mut cursors = connection.prepare_cached(sql)?;
-    for key in keys {
-        let mut rows = cursors.query(params![key.0, group.name])?;
+    let mut cursors = connection.prepare_cached(CURSOR)?;
+    for partition in partitions {
+        let mut rows = cursors.query(params![partition.0, group.name])?;
         while let Some(row) = rows.next()? {
             if let Ok(at) = offsets.binary_search_by_key(&columns::id(row, 0)?, |offsets| offsets.queue) {
-                offsets[at].cursors.push(OffsetRow {
-                    partition: columns::id(row, 1)?,
-                    next: columns::count(row, 2)?,
-                    note: row.get(3)?,
-                });
+                offsets[at].cursors.push(offset_row(row)?);
             }
         }
     }
@@ -276,7 +297,7 @@ fn offsets(
 /// How the offsets of a write differ from the stored ones.
 pub(crate) fn changes(connection: &Connection, write: &GroupWrite) -> Result<OffsetChanges> {
     let (queues, partitions) = write.scope();
-    Ok(write.changes(offsets(connection, &write.group, &queues, Some(&partitions))?))
+    Ok(write.changes(offsets(connection, &write.group, &queues, &partitions)?))
 }
 
 fn write(connection: &Connection, write: &GroupWrite, now_us: i64) -> Result<GroupOutcome> {

@@ -11,6 +11,7 @@ use queen_contracts::queries::reads::{ListGroups, ListIdle};
 use queen_ids::TenantId;
 use queen_model::{
     groups::{GroupAction, GroupChange, GroupChanged, GroupStep},
+    id::QueueId,
     kafka::{
         facade_keys,
         facade_keys::{GROUPS_PREFIX, Group, LIVE_PREFIX, Live, OFFSETS_PREFIX, group_offsets_prefix, stage_key},
@@ -21,8 +22,8 @@ use queen_model::{
 
 use super::{keys, keys::OffsetKey, offsets, offsets::Adopted};
 use crate::facade::{
-    ChangeCursors, CursorGroups, CursorMoves, CursorOffsets, FacadeQueries, FindUnstable, IdleCursorGroups,
-    NewestKeyTime, QueueById, QueueByName, ReadClock, SampleKeys, StageOffsets, WriteCursors,
+    ChangeCursors, CursorGroups, CursorMoves, FacadeQueries, FindUnstable, IdleCursorGroups, NewestKeyTime, QueueById,
+    QueueByName, ReadClock, SampleKeys, StageOffsets, WriteCursors,
 };
 use crate::jumps::BeforeSeek;
 
@@ -33,10 +34,9 @@ pub async fn run<D: FacadeQueries>(db: &D, job: &GroupJob) -> Result<GroupOutcom
     let has_keys = async |group: &GroupId| keys::any(db, group.tenant, &group_offsets_prefix(&group.name)).await;
     match job {
         GroupJob::Offsets(group, queues) => {
-            let read = CursorOffsets { group, queues: queues.as_deref() };
-            match try_join(has_keys(group), db.run(&read)).await? {
+            match try_join(has_keys(group), offsets::stored(db, group, queues.as_deref())).await? {
                 (false, offsets) => Ok(GroupOutcome::Offsets(offsets)),
-                (true, _) => adopt_and_read(db, &read).await,
+                (true, _) => adopt_and_read(db, group, queues.as_deref()).await,
             }
         }
         GroupJob::Write(write) if write.offsets.is_empty() => db.run(&WriteCursors { write }).await,
@@ -56,9 +56,13 @@ pub async fn run<D: FacadeQueries>(db: &D, job: &GroupJob) -> Result<GroupOutcom
     }
 }
 
-async fn adopt_and_read<D: FacadeQueries>(db: &D, read: &CursorOffsets<'_>) -> Result<GroupOutcome, D::Error> {
-    let Adopted { changed, mut indexed } = offsets::adopt(db, read.group).await?;
-    let mut offsets = db.run(read).await?;
+async fn adopt_and_read<D: FacadeQueries>(
+    db: &D,
+    group: &GroupId,
+    queues: Option<&[QueueId]>,
+) -> Result<GroupOutcome, D::Error> {
+    let Adopted { changed, mut indexed } = offsets::adopt(db, group).await?;
+    let mut offsets = offsets::stored(db, group, queues).await?;
     indexed.retain(|topic| offsets.iter().any(|asked| asked.queue == topic.id));
     offsets.retain(|asked| indexed.iter().all(|topic| topic.id != asked.queue));
     Ok(GroupOutcome::Adopted { changed, offsets, indexed })

@@ -76,8 +76,12 @@ queen_contracts::queries! {
     ReadCursor<'a> { partition: PartitionId, group: &'a str } -> Option<CursorRow>;
     /// When a group's cursors in these partitions last moved. It is 0 if an older broker has made the cursor.
     CursorMoves<'a> { group: &'a str, partitions: &'a [PartitionId] } -> HashMap<PartitionId, i64>;
-    /// A group's offsets in these queues, or in all.
-    CursorOffsets<'a> { group: &'a GroupId, queues: Option<&'a [QueueId]> } -> Vec<QueueOffsets>;
+    /// The queues on which a group is registered.
+    RegisteredQueues<'a> { group: &'a GroupId } -> Vec<QueueId>;
+    /// A group's offsets in those of these queues that exist, with at most `limit` cursors in all.
+    CursorOffsets<'a> { group: &'a GroupId, queues: &'a [QueueId], limit: u32 } -> Vec<QueueOffsets>;
+    /// Its offsets in these partitions.
+    PartitionOffsets<'a> { group: &'a str, partitions: &'a [PartitionId] } -> Vec<OffsetRow>;
     /// A page of positions.
     CursorPage<'a> { page: &'a PositionsPage } -> CursorPositions;
     /// A tenant's groups, or the one with this name.

@@ -19,8 +19,8 @@ use queen_model::{
 
 use super::{Adoption, Partition, keys, keys::OffsetKey};
 use crate::facade::{
-    AdoptKeys, ChangeCursors, CursorMoves, CursorOffsets, FacadeQueries, PartitionsAfter, QueueById, QueueByName,
-    ReadPresence,
+    AdoptKeys, ChangeCursors, CursorMoves, CursorOffsets, FacadeQueries, PartitionOffsets, PartitionsAfter, QueueById,
+    QueueByName, ReadPresence, RegisteredQueues,
 };
 
 /// The number of queues in a step that deletes a group.
@@ -57,7 +57,7 @@ impl Merge {
     /// Reads the cursors after the keys. The other way round, a tombstone and its cursor could be removed in between.
     async fn read<D: FacadeQueries>(db: &D, group: &GroupId, of: QueueKeys) -> Result<Self, D::Error> {
         let QueueKeys { queue, keys } = of;
-        let stored = db.run(&CursorOffsets { group, queues: Some(&[queue.id]) }).await?.pop();
+        let stored = stored(db, group, Some(&[queue.id])).await?.pop();
         let stored = stored.unwrap_or_else(|| QueueOffsets::none(queue.id));
         let rows = indexable(db, &queue).await?;
         let partitions: HashMap<_, _> = indexed(indexing(&queue, &rows), 0, &rows).collect();
@@ -158,10 +158,29 @@ pub(super) fn indexed(
     })
 }
 
-/// The queues on which a group is registered.
-async fn registrations<D: FacadeQueries>(db: &D, group: &GroupId) -> Result<Vec<QueueId>, D::Error> {
-    let offsets = db.run(&CursorOffsets { group, queues: None }).await?;
-    Ok(offsets.iter().map(|offsets| offsets.queue).collect())
+/// What a group's cursors say, in these queues or in all. If they are many, those of partitions without an index are left out.
+pub(super) async fn stored<D: FacadeQueries>(
+    db: &D,
+    group: &GroupId,
+    queues: Option<&[QueueId]>,
+) -> Result<Vec<QueueOffsets>, D::Error> {
+    let queues = match queues {
+        Some(queues) => queues,
+        None => &db.run(&RegisteredQueues { group }).await?,
+    };
+    let mut offsets = db.run(&CursorOffsets { group, queues, limit: PAGE_PARTITIONS }).await?;
+    if offsets.iter().map(|of| of.cursors.len()).sum::<usize>() < PAGE_PARTITIONS as usize {
+        return Ok(offsets);
+    }
+    for of in &mut offsets {
+        of.cursors.clear();
+        let Some(queue) = db.run(&QueueById { id: of.queue }).await? else { continue };
+        for page in indexable(db, &queue).await?.chunks(PAGE_PARTITIONS as usize) {
+            let partitions = &Vec::from_iter(page.iter().map(|row| row.id));
+            of.cursors.extend(db.run(&PartitionOffsets { group: &group.name, partitions }).await?);
+        }
+    }
+    Ok(offsets)
 }
 
 /// Whether it is a share group. A facade's consumers of that name are strangers to it, and must not move it past its jobs.
@@ -210,7 +229,7 @@ pub async fn committed<D: FacadeQueries>(
     let mut ids = Vec::from_iter(queue);
     if queue.is_none() {
         let keyed = by_queue(db, group.tenant, &group_offsets_prefix(&group.name)).await?;
-        ids = registrations(db, group).await?;
+        ids = db.run(&RegisteredQueues { group }).await?;
         for of in keyed {
             let (id, name) = (of.queue.id, of.queue.name.to_string());
             ids.retain(|&other| other != id);
@@ -236,7 +255,7 @@ pub(super) async fn adopt<D: FacadeQueries>(db: &D, group: &GroupId) -> Result<A
         return Ok(Adopted::default());
     }
     let (mut adopted, mut has_left_queue) = (Adopted::default(), false);
-    let registered = registrations(db, group).await?;
+    let registered = db.run(&RegisteredQueues { group }).await?;
     for of in queues {
         let (id, name) = (of.queue.id, Arc::clone(&of.queue.name));
         let merge = Merge::read(db, group, of).await?;
@@ -258,7 +277,7 @@ pub(super) async fn adopt<D: FacadeQueries>(db: &D, group: &GroupId) -> Result<A
         keys::delete(db, group.tenant, &tombstones.map(OffsetKey::deletion).collect::<Vec<_>>()).await?;
     }
     if has_left_queue
-        && registrations(db, group).await?.is_empty()
+        && db.run(&RegisteredQueues { group }).await?.is_empty()
         && keys::named(db, group.tenant, [group_key(&group.name)], |_| Some(())).await?.is_empty()
     {
         // A facade has deleted the whole group.
