@@ -17,7 +17,8 @@ pub enum Verdict {
     UnknownProducer,
     /// A repetition of the batch at this offset.
     Duplicate(u64),
-    /// It leaves a gap, or repeats a batch that is older than the window.
+    /// It leaves a gap, or has a sequence number from before the window. That need not be a retry: franz-go starts again
+    /// at 0 when a topic is purged from the client. To confirm such a batch as a duplicate would lose its records.
     OutOfOrder,
     /// The producer has a newer epoch.
     OldEpoch,
