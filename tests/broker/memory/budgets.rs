@@ -9,6 +9,7 @@ use super::{KAFKA_ON, Limited, http::chunked, kafka_address, limited_program, no
 use crate::common::{Broker, Connection, Database, Issuer, Response, SECRET, eventually, in_s, request, token};
 
 const PUSH: &str = "/api/v1/push";
+const CALLS: &str = "/api/v1/ephemeral/requests";
 const SMALL_BUDGET: [(&str, &str); 2] =
     [("QUEEN_HTTP_MAX_BUFFERED_BYTES", "4194304"), ("QUEEN_MAX_BODY_BYTES", "4194304")];
 
@@ -136,6 +137,26 @@ fn a_push_counts_until_it_is_stored() {
     database.sql("DELETE FROM queen.gate");
     assert_eq!(waiting.response().status, 201);
     wait_for_room(&broker);
+}
+
+#[test]
+fn a_batch_of_calls_needs_half_of_the_budget_free_only_if_other_calls_hold_their_share() {
+    let broker = Broker::start(&SMALL_BUDGET);
+    let batch_of = |count, timeout_ms| {
+        let calls = (0..count).map(|id| json!({"id": id, "queue": "q", "payload": 1, "timeout": timeout_ms}));
+        request("POST", CALLS, &[], json!({"requests": Vec::from_iter(calls)}).to_string().as_bytes())
+    };
+    let status_of_another = || {
+        let mut client = broker.connect();
+        client.send(batch_of(3000, 1));
+        client.response().status
+    };
+    let mut waiting = broker.connect();
+    waiting.send(batch_of(5000, 60_000));
+    assert_eq!(broker.connect().get("/api/v1/ephemeral/pop?queue=q&wait=true").json()["messages"][0]["payload"], 1);
+    assert_eq!(status_of_another(), 503);
+    drop(waiting);
+    eventually("room for calls", || (status_of_another() == 200).then_some(()));
 }
 
 #[test]

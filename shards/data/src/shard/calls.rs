@@ -13,6 +13,7 @@ use std::{
 use hashbrown::HashMap;
 use queen_coop as coop;
 use queen_ephemeral::WaiterId;
+use queen_fabric::budget::{Pool, PoolPermit};
 use queen_listener::net::{
     budget::{Charge, UnsentBudget},
     requests::Reservation,
@@ -36,6 +37,12 @@ const CALL_BYTES: usize = 512;
 
 /// This many calls of a connection are not charged to the budget for requests.
 const UNCHARGED_CALLS: usize = 8;
+
+/// The part of the budget for requests within which a node takes calls, however much the bodies of requests hold. Otherwise
+/// the bodies of many batches at once would keep each of them out.
+pub(super) fn assured_share(budget_bytes: u64) -> Pool {
+    Pool::new(budget_bytes / 8)
+}
 
 /// A call that has ended.
 pub(crate) struct CallResult {
@@ -93,13 +100,16 @@ pub(crate) struct OpenCalls {
     generation: u64,
     ended: Rc<EndedCalls>,
     memory: Reservation,
+    /// The same bytes, in the [`assured_share`].
+    share: PoolPermit,
 }
 
 impl OpenCalls {
     pub(crate) fn new(shard: &Shard) -> Self {
         let mut memory = shard.requests.reservation();
         memory.set_ephemeral(true);
-        Self { by_id: HashMap::new(), generation: shard.users_generation(), ended: Rc::default(), memory }
+        let share = PoolPermit::empty(&shard.node.calls_share);
+        Self { by_id: HashMap::new(), generation: shard.users_generation(), ended: Rc::default(), memory, share }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -114,19 +124,25 @@ impl OpenCalls {
         self.by_id.contains_key(&id)
     }
 
-    /// Makes room for more calls. They may wait long, so they leave half of the budget to other requests.
+    /// Makes room for more calls. They may wait long, so beyond their share they leave half of the budget to other requests.
     pub(crate) fn reserve(&mut self, more: usize, shard: &Shard) -> Result<(), ApiError> {
         let (bytes, pool) = (memory_bytes(self.len() + more), &shard.node.buffered);
         let more_bytes = (bytes - memory_bytes(self.len())) as u64;
         let fits = more_bytes == 0
             || shard.requests.has_room_for_ephemeral(more_bytes)
+            || shard.node.calls_share.free() > 0
             || pool.free() >= pool.total() / 2 + more_bytes;
         if !fits {
             return Err(ApiError::buffered());
         }
-        self.memory.resize(bytes);
+        self.charge(bytes);
         self.by_id.reserve(more);
         Ok(())
+    }
+
+    fn charge(&mut self, bytes: usize) {
+        self.memory.resize(bytes);
+        self.share.resize(bytes as u64);
     }
 
     /// Adds the call that `start` makes, with the function that adds its waiter. A call that is refused has ended at once.
@@ -221,8 +237,9 @@ impl OpenCalls {
         if ids.is_empty() {
             self.ended.reply_bytes.set(0);
             ids.shrink_to(coop::BUDGET_UNITS);
+            drop(ids);
             self.by_id.shrink_to((2 * self.len()).max(coop::BUDGET_UNITS));
-            self.memory.resize(memory_bytes(self.len()));
+            self.charge(memory_bytes(self.len()));
         }
         results
     }

@@ -165,6 +165,8 @@ pub struct Node {
     pub(crate) buffered: Pool,
     /// Which link of another broker may complete a large message when `buffered` is used up.
     pub(crate) link_turns: Turns,
+    /// What open calls hold of `buffered`.
+    pub(super) calls_share: Pool,
     pub(crate) unsent: UnsentBudget,
     pub(crate) rates: Rates,
     pub(crate) tenants: TenantPools,
@@ -234,6 +236,7 @@ impl Node {
             kafka: config.kafka.as_deref().map(KafkaShared::new),
             buffered: Pool::new(config.max_buffered_bytes),
             link_turns: Turns::default(),
+            calls_share: super::calls::assured_share(config.max_buffered_bytes),
             unsent: UnsentBudget::new(config.max_unsent_bytes),
             rates: Rates::default(),
             tenants: TenantPools::default(),
