@@ -94,8 +94,8 @@ impl Server {
                 "the schema queen is missing or incomplete; restore it and the broker uses it again".into()
             }
         })?;
+        self.check_users(&session).await?;
         if !self.had_schema.get() {
-            self.check_users(&session).await?;
             sequences::raise(&session).await.map_err(|error| error.to_string())?;
         }
         self.had_schema.set(true);

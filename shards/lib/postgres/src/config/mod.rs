@@ -228,7 +228,7 @@ impl PostgresConfig {
         Self::new(conninfo::parse(url)?, options)
     }
 
-    /// For a broker that enforces no rules: a database that was unavailable at boot stays so while it has users, rules or
+    /// For a broker that enforces no rules: a database that was unavailable stays so while it has users, rules or
     /// client quotas. `found` is set meanwhile.
     pub fn refuse_users(&mut self, found: Arc<AtomicBool>) {
         self.found_users = Some(found);
