@@ -124,7 +124,7 @@ impl OpenCalls {
         self.by_id.contains_key(&id)
     }
 
-    /// Makes room for more calls. They may wait long, so beyond their share they leave half of the budget to other requests.
+    /// Makes room for more calls. They may wait long, so once their share is used up they leave half of the budget to other requests.
     pub(crate) fn reserve(&mut self, more: usize, shard: &Shard) -> Result<(), ApiError> {
         let (bytes, pool) = (memory_bytes(self.len() + more), &shard.node.buffered);
         let more_bytes = (bytes - memory_bytes(self.len())) as u64;
