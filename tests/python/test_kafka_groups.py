@@ -8,7 +8,7 @@ from kafka_batches import batch
 from kafka_cluster import query
 from kafka_groups import ASSIGNMENT, SUBSCRIPTION, Group
 from kafka_node import MEMORY_MAX_MIB, WIDTH
-from kafka_wire import GROUP, VERSIONS, Code, ok
+from kafka_wire import GROUP, TOPIC, VERSIONS, Code, ok
 
 
 def test_a_group_is_joined_described_left_and_deleted_in_every_version(node, wire):
@@ -162,6 +162,28 @@ def test_offsets_expire_only_in_groups_without_members(store, start_node):
         time.sleep(1)
     assert time.monotonic() - started > 59
     assert active.offsets() == {0: 1, 1: 0}
+
+
+@pytest.mark.full
+def test_a_group_that_reads_many_named_partitions_over_http_does_not_expire(store, start_node):
+    node = start_node(**store, QUEEN_KAFKA_OFFSETS_RETENTION_MINUTES="1")
+    wire, left = node.connect(), 10_500
+    ok(wire.create(width=1))
+    wire.append(batch(b"a"))
+    # Groups expire in the order of their names.
+    readers, unused = Group(wire, "readers"), Group(wire, "unused")
+    ok(readers.commit({0: 1}))
+    items = [{"queue": TOPIC, "partition": f"p{n}", "payload": n} for n in range(left)]
+    for first in range(0, left, 500):
+        node.call("POST", "push", {"items": items[first:first + 500]})
+    while left:
+        left -= len(eventually("messages", lambda: node.pop("autoAck=true&batch=500&partitions=500")))
+    ok(unused.commit({0: 1}))
+    started = time.monotonic()
+    while unused.offsets():
+        assert time.monotonic() - started < 600
+        time.sleep(1)
+    assert (readers.offsets(), node.pop()) == ({0: 1}, [])
 
 
 def test_c38_a_group_id_has_1_to_255_characters(wire):

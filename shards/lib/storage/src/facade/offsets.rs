@@ -10,7 +10,7 @@ use queen_model::{
     kafka::{
         facade_keys::{group_key, group_offsets_prefix, topic_offsets_prefix},
         group_json::{PartitionOffset, TopicOffsets},
-        groups::{CommittedOffset, GroupId, GroupType, QueueOffsets},
+        groups::{CommittedOffset, GroupId, GroupType, OffsetRow, QueueOffsets},
         request::{PARTITIONS_MAX, index_of},
     },
     options::Indexing,
@@ -117,23 +117,36 @@ impl Merge {
     }
 }
 
-/// The partitions of a queue that may have an index: the first ones, and those with a number for a name.
-pub(super) async fn indexable<D: FacadeQueries>(db: &D, queue: &QueueRow) -> Result<Vec<Partition>, D::Error> {
-    let first = if queue.options.topic.indexing == Some(Indexing::Numbered) { 0 } else { PARTITIONS_MAX as usize };
-    let (mut found, mut after) = (Vec::new(), 0);
+/// Goes through a queue's partitions. `take` gets those of each page that are [`indexable`], and the others.
+async fn for_each_page<D: FacadeQueries>(
+    db: &D,
+    queue: &QueueRow,
+    mut take: impl AsyncFnMut(Vec<Partition>, Vec<Partition>) -> Result<(), D::Error>,
+) -> Result<(), D::Error> {
+    let first = if queue.options.topic.indexing == Some(Indexing::Numbered) { 0 } else { PARTITIONS_MAX };
+    let (mut ranks, mut after) = (0..first, 0);
     loop {
         let page = db.run(&PartitionsAfter { queue: queue.id, after, limit: PAGE_PARTITIONS }).await?;
         let is_last = page.len() < PAGE_PARTITIONS as usize;
-        for row in page {
-            after = row.number;
-            if found.len() < first || index_of(&row.name).is_some() {
-                found.push(row);
-            }
-        }
+        after = page.last().map_or(after, |row| row.number);
+        let (indexable, others) =
+            page.into_iter().partition(|row| ranks.next().is_some() || index_of(&row.name).is_some());
+        take(indexable, others).await?;
         if is_last {
-            return Ok(found);
+            return Ok(());
         }
     }
+}
+
+/// The partitions of a queue that may have an index: the first ones, and those with a number for a name.
+pub(super) async fn indexable<D: FacadeQueries>(db: &D, queue: &QueueRow) -> Result<Vec<Partition>, D::Error> {
+    let mut found = Vec::new();
+    for_each_page(db, queue, async |indexable, _| {
+        found.extend(indexable);
+        Ok(())
+    })
+    .await?;
+    Ok(found)
 }
 
 /// How a queue's partitions get their indexes. If that is not stored yet, their names decide, as in
@@ -158,7 +171,10 @@ pub(super) fn indexed(
     })
 }
 
-/// What a group's cursors say, in these queues or in all. If they are many, those of partitions without an index are left out.
+/// What a group's cursors say, in these queues or in all.
+///
+/// If they are many, only one is kept of those in a queue's partitions without an index. It shows that the group has consumers
+/// over HTTP, and so keeps it from expiring.
 pub(super) async fn stored<D: FacadeQueries>(
     db: &D,
     group: &GroupId,
@@ -175,12 +191,23 @@ pub(super) async fn stored<D: FacadeQueries>(
     for of in &mut offsets {
         of.cursors.clear();
         let Some(queue) = db.run(&QueueById { id: of.queue }).await? else { continue };
-        for page in indexable(db, &queue).await?.chunks(PAGE_PARTITIONS as usize) {
-            let partitions = &Vec::from_iter(page.iter().map(|row| row.id));
-            of.cursors.extend(db.run(&PartitionOffsets { group: &group.name, partitions }).await?);
-        }
+        let mut unindexed = None;
+        for_each_page(db, &queue, async |indexable, others| {
+            of.cursors.extend(cursors_in(db, group, &indexable).await?);
+            if unindexed.is_none() {
+                unindexed = cursors_in(db, group, &others).await?.pop();
+            }
+            Ok(())
+        })
+        .await?;
+        of.cursors.extend(unindexed);
     }
     Ok(offsets)
+}
+
+async fn cursors_in<D: FacadeQueries>(db: &D, group: &GroupId, rows: &[Partition]) -> Result<Vec<OffsetRow>, D::Error> {
+    let partitions = &Vec::from_iter(rows.iter().map(|row| row.id));
+    db.run(&PartitionOffsets { group: &group.name, partitions }).await
 }
 
 /// Whether it is a share group. A facade's consumers of that name are strangers to it, and must not move it past its jobs.
