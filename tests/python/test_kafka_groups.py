@@ -148,42 +148,44 @@ def test_a_deleted_topic_takes_its_offsets_along(wire, group):
     assert group.offsets() == {}
 
 
+def wait_for_expiry(group, heartbeat=lambda: None):
+    """Commits an offset, and returns the seconds until it is gone."""
+    started = time.monotonic()
+    ok(group.commit({0: 1}))
+    while group.offsets():
+        assert time.monotonic() - started < 600
+        heartbeat()
+        time.sleep(1)
+    return time.monotonic() - started
+
+
 @pytest.mark.full
 def test_offsets_expire_only_in_groups_without_members(store, start_node):
     wire = start_node(**store, QUEEN_KAFKA_OFFSETS_RETENTION_MINUTES="1").connect()
     ok(wire.create(width=2))
     wire.append(batch(b"a"))
-    active, abandoned, started = Group(wire).enter(), Group(wire, "abandoned"), time.monotonic()
-    for group in active, abandoned:
-        ok(group.commit({0: 1, 1: 0}))
-    while abandoned.offsets():
-        assert time.monotonic() - started < 600
-        ok(active.heartbeat())
-        time.sleep(1)
-    assert time.monotonic() - started > 59
+    active = Group(wire).enter()
+    ok(active.commit({0: 1, 1: 0}))
+    assert wait_for_expiry(Group(wire, "abandoned"), lambda: ok(active.heartbeat())) > 59
     assert active.offsets() == {0: 1, 1: 0}
 
 
 @pytest.mark.full
-def test_a_group_that_reads_many_named_partitions_over_http_does_not_expire(store, start_node):
+@pytest.mark.parametrize("named", [1, 10_500])
+def test_a_group_that_reads_named_partitions_over_http_does_not_expire(store, start_node, named):
     node = start_node(**store, QUEEN_KAFKA_OFFSETS_RETENTION_MINUTES="1")
-    wire, left = node.connect(), 10_500
+    wire, left = node.connect(), named
     ok(wire.create(width=1))
-    wire.append(batch(b"a"))
     # Groups expire in the order of their names.
     readers, unused = Group(wire, "readers"), Group(wire, "unused")
-    ok(readers.commit({0: 1}))
+    ok(readers.commit({0: 0}))
     items = [{"queue": TOPIC, "partition": f"p{n}", "payload": n} for n in range(left)]
     for first in range(0, left, 500):
         node.call("POST", "push", {"items": items[first:first + 500]})
     while left:
         left -= len(eventually("messages", lambda: node.pop("autoAck=true&batch=500&partitions=500")))
-    ok(unused.commit({0: 1}))
-    started = time.monotonic()
-    while unused.offsets():
-        assert time.monotonic() - started < 600
-        time.sleep(1)
-    assert (readers.offsets(), node.pop()) == ({0: 1}, [])
+    wait_for_expiry(unused)
+    assert (readers.offsets(), node.pop()) == ({0: 0}, [])
 
 
 def test_c38_a_group_id_has_1_to_255_characters(wire):

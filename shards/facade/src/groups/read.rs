@@ -112,7 +112,7 @@ async fn in_keys(backend: &Rc<Backend>, credential: &Credential, group: &str) ->
             let CommittedOffset { next, leader_epoch, metadata } = offset.committed?;
             Some(PartitionOffset { index: offset.index, offset: next, leader_epoch, metadata, has_cursor: false })
         });
-        Some(TopicOffsets { id, name: name.to_string(), offsets: offsets.collect() })
+        Some(TopicOffsets { id, name: name.to_string(), offsets: offsets.collect(), has_other_cursors: false })
     });
     Ok(topics.collect())
 }

@@ -198,7 +198,9 @@ impl StoredOffsets {
     pub fn allow_expiry(&self, has_retention: bool) -> bool {
         match self {
             Self::Cursors(stored) => stored.cursors.iter().all(|cursor| has_retention && cursor.committed().is_some()),
-            Self::Indexed(stored) => stored.offsets.iter().all(|offset| has_retention && !offset.has_cursor),
+            Self::Indexed(stored) => {
+                !stored.has_other_cursors && stored.offsets.iter().all(|offset| has_retention && !offset.has_cursor)
+            }
         }
     }
 }

@@ -124,6 +124,7 @@ const TOPIC_OFFSETS: Kind = shape(
         always("id", Uuid, "The queue's id."),
         always("name", Text, "Its name."),
         always("offsets", List(&OFFSET), "Sorted by index."),
+        maybe("hasOtherCursors", Boolean, "True if the group also reads partitions that have no index, over HTTP."),
     ],
 );
 

@@ -22,12 +22,13 @@ pub enum View {
 pub struct GroupOffsets {
     /// [`View::Offsets`]
     pub view: View,
-    /// The queues in which the group has an offset, sorted by name.
+    /// The queues in which the group has an offset or a cursor, sorted by name.
     pub queues: Vec<TopicOffsets>,
 }
 
 /// A group's offsets in one queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct TopicOffsets {
     /// The queue's id.
     #[serde(with = "super::topic_json::id_text")]
@@ -36,6 +37,9 @@ pub struct TopicOffsets {
     pub name: String,
     /// Sorted by index.
     pub offsets: Vec<PartitionOffset>,
+    /// Whether the group has cursors in partitions without an index, which only HTTP's clients can read.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_other_cursors: bool,
 }
 
 /// A group's offset in one partition.

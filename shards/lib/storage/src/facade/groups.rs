@@ -156,7 +156,7 @@ pub async fn list<D: FacadeQueries>(db: &D, ListGroups { tenant, name }: &ListGr
         if !queues.iter().flat_map(|of| &of.keys).all(OffsetKey::is_tombstone) {
             groups.entry(group.name).or_default().get_or_insert_default();
         } else if groups.get(&group.name).is_some_and(|presence| !has_members(presence.as_ref()))
-            && offsets::committed(db, &group, None).await?.is_empty()
+            && offsets::committed(db, &group, None).await?.iter().all(|topic| topic.offsets.is_empty())
         {
             groups.remove(&group.name);
         }

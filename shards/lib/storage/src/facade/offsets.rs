@@ -76,13 +76,13 @@ impl Merge {
         placed.filter(|(key, partition)| key.is_later_than(partition.and_then(|id| self.moves.get(&id))))
     }
 
-    /// The offsets that count, sorted by index.
-    fn offsets(&self) -> Vec<PartitionOffset> {
-        let cursors: HashMap<_, _> = self.stored.cursors.iter().map(|cursor| (cursor.partition, cursor)).collect();
+    /// The offsets that count, in the queue with this name.
+    fn offsets(&self, name: &str) -> TopicOffsets {
+        let mut cursors: HashMap<_, _> = self.stored.cursors.iter().map(|cursor| (cursor.partition, cursor)).collect();
         let mut offsets: BTreeMap<_, _> =
             self.stored.ranges.0.iter().map(|&index| (index, (CommittedOffset::bare(0), true))).collect();
         for (&index, id) in &self.partitions {
-            offsets.extend(cursors.get(id).map(|cursor| (index, (cursor.offset(), true))));
+            offsets.extend(cursors.remove(id).map(|cursor| (index, (cursor.offset(), true))));
         }
         for (OffsetKey { offset, .. }, _) in self.later_keys() {
             let has_cursor = offsets.remove(&offset.index).is_some();
@@ -95,7 +95,12 @@ impl Merge {
             metadata,
             has_cursor,
         };
-        offsets.into_iter().map(offset).collect()
+        TopicOffsets {
+            id: self.stored.queue,
+            name: name.to_owned(),
+            offsets: offsets.into_iter().map(offset).collect(),
+            has_other_cursors: !cursors.is_empty(),
+        }
     }
 
     /// What turns the keys into cursors.
@@ -206,6 +211,9 @@ pub(super) async fn stored<D: FacadeQueries>(
 }
 
 async fn cursors_in<D: FacadeQueries>(db: &D, group: &GroupId, rows: &[Partition]) -> Result<Vec<OffsetRow>, D::Error> {
+    if rows.is_empty() {
+        return Ok(Vec::new());
+    }
     let partitions = &Vec::from_iter(rows.iter().map(|row| row.id));
     db.run(&PartitionOffsets { group: &group.name, partitions }).await
 }
@@ -239,11 +247,11 @@ pub(super) async fn in_queue<D: FacadeQueries>(
     db: &D,
     group: &GroupId,
     queue: QueueRow,
-) -> Result<Vec<PartitionOffset>, D::Error> {
-    let prefix = topic_offsets_prefix(&group.name, &queue.name);
+) -> Result<TopicOffsets, D::Error> {
+    let (name, prefix) = (Arc::clone(&queue.name), topic_offsets_prefix(&group.name, &queue.name));
     let read = |row: &_| OffsetKey::read(row).filter(|key| key.is_of(&queue));
     let keys = keys::with_prefix(db, group.tenant, &prefix, read).await?;
-    Ok(Merge::read(db, group, QueueKeys { queue, keys }).await?.offsets())
+    Ok(Merge::read(db, group, QueueKeys { queue, keys }).await?.offsets(&name))
 }
 
 /// The offsets of a group that count, in one queue or in all.
@@ -258,18 +266,18 @@ pub async fn committed<D: FacadeQueries>(
         let keyed = by_queue(db, group.tenant, &group_offsets_prefix(&group.name)).await?;
         ids = db.run(&RegisteredQueues { group }).await?;
         for of in keyed {
-            let (id, name) = (of.queue.id, of.queue.name.to_string());
-            ids.retain(|&other| other != id);
-            topics.push(TopicOffsets { id, name, offsets: Merge::read(db, group, of).await?.offsets() });
+            let name = Arc::clone(&of.queue.name);
+            ids.retain(|&other| other != of.queue.id);
+            topics.push(Merge::read(db, group, of).await?.offsets(&name));
         }
     }
     for id in ids {
         let Some(queue) = db.run(&QueueById { id }).await?.filter(|queue| queue.tenant == group.tenant) else {
             continue;
         };
-        topics.push(TopicOffsets { id, name: queue.name.to_string(), offsets: in_queue(db, group, queue).await? });
+        topics.push(in_queue(db, group, queue).await?);
     }
-    topics.retain(|topic| !topic.offsets.is_empty());
+    topics.retain(|topic| !topic.offsets.is_empty() || topic.has_other_cursors);
     topics.sort_unstable_by(|one, other| one.name.cmp(&other.name));
     Ok(topics)
 }
@@ -286,8 +294,8 @@ pub(super) async fn adopt<D: FacadeQueries>(db: &D, group: &GroupId) -> Result<A
     for of in queues {
         let (id, name) = (of.queue.id, Arc::clone(&of.queue.name));
         let merge = Merge::read(db, group, of).await?;
-        let offsets = merge.offsets();
-        if offsets.is_empty() {
+        let topic = merge.offsets(&name);
+        if topic.offsets.is_empty() {
             adopted.changed.extend(delete_cursors(db, group, Some(name)).await?);
             has_left_queue = true;
         } else {
@@ -297,7 +305,7 @@ pub(super) async fn adopt<D: FacadeQueries>(db: &D, group: &GroupId) -> Result<A
                 adopted.changed.extend(db.run(&AdoptKeys { adoption: &adoption }).await?);
             }
             if merge.later_keys().any(|(key, partition)| partition.is_none() && !key.is_tombstone()) {
-                adopted.indexed.push(TopicOffsets { id, name: name.to_string(), offsets });
+                adopted.indexed.push(topic);
             }
         }
         let tombstones = merge.keys.iter().filter(|key| key.is_tombstone());

@@ -68,7 +68,7 @@ impl<H: Host> Call<'_, H> {
 fn has_commit(offsets: &StoredOffsets) -> bool {
     match offsets {
         StoredOffsets::Cursors(it) => !it.ranges.0.is_empty() || it.cursors.iter().any(|row| row.committed().is_some()),
-        StoredOffsets::Indexed(_) => true,
+        StoredOffsets::Indexed(it) => !it.offsets.is_empty(),
     }
 }
 
