@@ -6,7 +6,7 @@ import os
 from kafka_batches import batch, varint, with_length
 from kafka_groups import Group
 from kafka_node import MEMORY_MAX_MIB, WIDTH
-from kafka_wire import TOPIC, ok
+from kafka_wire import TOPIC, Code, ok, produce_request, produced
 
 
 def test_offsets_beyond_the_end_leave_nothing_pending_for_http(start_node, store):
@@ -46,6 +46,15 @@ def test_an_http_fetch_of_both_formats_gets_by_with_a_small_cache(start_node):
         node.push("x" * 700_000, partition=partition)
     entries = [{"queue": TOPIC, "partition": str(partition), "offset": 0} for partition in range(8)]
     assert any(entry["records"] for entry in node.call("POST", "fetch", {"entries": entries})["entries"])
+
+
+def test_a_produce_request_with_more_partitions_than_fit_in_memory_is_told_the_remedy(start_node):
+    wire, width = start_node(mode="shards", QUEEN_LOG_CACHE_BYTES=str(2**20)).connect(), 20_001
+    ok(wire.create(width=width))
+    answers = produced(wire.ask(produce_request(dict.fromkeys(range(width), batch(b"a"))))).values()
+    [(code, message)] = {(answer.error_code, answer.error_message) for answer in answers}
+    assert code == Code.NOT_ENOUGH_REPLICAS and "send fewer, or raise QUEEN_LOG_CACHE_BYTES" in message
+    assert wire.append(batch(b"a")) == 0
 
 
 def test_millions_of_headers_are_not_put_into_an_envelope(node, wire):

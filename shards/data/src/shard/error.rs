@@ -169,8 +169,8 @@ codes! {
     /// Signing keys cannot be fetched, or users and rules are not loaded yet. Also if the store or a peer has users and
     /// this broker lacks `QUEEN_USERS`.
     AuthUnavailable 503 "auth_unavailable" Some(1);
-    /// The database or the bucket is unreachable or too slow, the disk is full, or an encryption key is missing. A
-    /// write may have been stored all the same.
+    /// The database or the bucket is unreachable or too slow, the disk is full, an encryption key is missing, or the
+    /// request names more partitions than fit in memory. A write may have been stored all the same.
     StoreUnavailable 503 "store_unavailable" Some(1);
     /// The store did not serve a call on keys. `reason` says why.
     KvUnavailable 503 "kv_unavailable" Some(1);
@@ -343,7 +343,7 @@ impl ApiError {
     /// The store did not serve a durable request.
     pub(crate) fn failed(failure: &Failure) -> Self {
         let code = match failure {
-            Failure::Unavailable(_) => Code::StoreUnavailable,
+            Failure::Unavailable(_) | Failure::TooWide { .. } => Code::StoreUnavailable,
             Failure::Overloaded | Failure::NoRoom => Code::Overloaded,
             Failure::UnencodableName(_) => Code::BadRequest,
             Failure::KafkaMembers => Code::KafkaMembers,

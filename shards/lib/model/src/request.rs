@@ -742,6 +742,16 @@ pub enum Failure {
     /// Other answers hold the memory that this one needs. Nothing was done.
     #[error("other answers hold all of QUEEN_HTTP_MAX_UNSENT_BYTES; nothing was done, try again")]
     NoRoom,
+    /// The request names more partitions than there is ever room for. Nothing was done.
+    #[error(
+        "the request names {partitions} partitions, and {max} fit into memory at once; send fewer, or raise QUEEN_LOG_CACHE_BYTES"
+    )]
+    TooWide {
+        /// How many it names.
+        partitions: usize,
+        /// How many it may name.
+        max: usize,
+    },
     /// The consumer group has Kafka members, which would not notice a pop or a seek.
     #[error("the consumer group has live Kafka members: stop them first, or pop with takeover=true")]
     KafkaMembers,

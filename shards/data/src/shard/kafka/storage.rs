@@ -493,6 +493,7 @@ fn refusal(failure: Failure) -> Refusal {
         Failure::Unavailable(reason) if reason.starts_with(queen_model::encryption::MissingKey::TEXT_START) => {
             Refusal::new(Cause::Unavailable, String::from(reason))
         }
+        Failure::TooWide { .. } => Refusal::new(Cause::Unreached, failure.to_string()),
         _ => UNAVAILABLE,
     }
 }

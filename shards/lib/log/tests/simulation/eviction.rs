@@ -219,7 +219,7 @@ fn a_refresh_that_leaves_changes_out_strands_no_message() {
 }
 
 #[test]
-fn wide_pushes_take_turns_and_one_that_cannot_fit_is_refused_by_name() {
+fn wide_pushes_take_turns_and_one_that_cannot_fit_is_refused() {
     let mut node = cramped(1);
     let wide = |partitions: std::ops::Range<usize>| {
         Request::Push(PushRequest { tenant: TENANT, parts: partitions.map(|number| part("q", number, "a")).collect() })
@@ -229,8 +229,8 @@ fn wide_pushes_take_turns_and_one_that_cannot_fit_is_refused_by_name() {
     assert_eq!(node.brokers[0].usage().partitions, ROOM);
     node.release();
     assert!(tokens.into_iter().all(|token| matches!(node.answer(token), Some(Answer::Pushed(_)))));
-    let Answer::Failed(Failure::Unavailable(reason)) = node.ask(0, wide(0..20_001)) else { panic!("it is taken") };
-    assert!(reason.contains("QUEEN_LOG_CACHE_BYTES"), "{reason}");
+    let Answer::Failed(failure) = node.ask(0, wide(0..20_001)) else { panic!("it is taken") };
+    assert_eq!(failure, Failure::TooWide { partitions: 20_001, max: 20_000 });
 }
 
 #[test]

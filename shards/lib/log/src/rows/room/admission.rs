@@ -47,11 +47,7 @@ impl<T: Copy> Log<T> {
         let (width, fitting) = (width(&self.ops[key].kind), self.room.partitions_max());
         let width_max = WIDTH_MIN.max(ROOMS_MAX * fitting);
         if width > width_max {
-            let reason = format!(
-                "the request names {width} partitions, and {width_max} fit into memory at once; send fewer, or raise \
-                 QUEEN_LOG_CACHE_BYTES"
-            );
-            self.finish(key, Answer::Failed(Failure::Unavailable(reason.into())));
+            self.finish(key, Answer::Failed(Failure::TooWide { partitions: width, max: width_max }));
         } else if width > NARROW.min(fitting / 2) {
             self.ops.suspend(key);
             self.room.admission.waiting.push_back((key, width));
