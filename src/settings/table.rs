@@ -282,13 +282,13 @@ pub(super) const TABLE: &[Setting] = &[
     ),
     setting(
         "QUEEN_MESH_CPU",
-        Unset::Derived("a core of its own with four or more cores"),
+        Unset::Derived("a core of its own with four or more cores, if two are not in QUEEN_DATA_CPUS"),
         Kind::Cpu(field!(cores.mesh)),
         "The core of the mesh role, which keeps track of the other brokers.",
     ),
     setting(
         "QUEEN_STORE_CPU",
-        Unset::Derived("a core of its own with four or more cores"),
+        Unset::Derived("a core of its own with four or more cores, if two are not in QUEEN_DATA_CPUS"),
         Kind::Cpu(field!(cores.store)),
         "The core of the store role, which serves the durable queues.",
     ),
@@ -677,7 +677,8 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes",
         1..=17_592_186_044_416,
         ephemeral.queue_max_bytes,
-        "Maximum and default of an ephemeral queue's `maxBytes`, counted in payload bytes."
+        "Maximum and default of an ephemeral queue's `maxBytes`, counted in payload bytes. The default shrinks under a \
+         small memory limit."
     ),
     integer!(
         "QUEEN_EPHEMERAL_QUEUE_MAX_LENGTH",

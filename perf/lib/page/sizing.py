@@ -95,6 +95,6 @@ def page(results: Results) -> Iterator[str]:
     | The store role, or a thread of SQLite | Larger batches. Then a [cluster](cluster.md) on PostgreSQL, where each broker has a store role |
     | PostgreSQL | [Direct writes, or several clusters](scaling.md) |
 
-    Cores beyond the computed number add nothing to that load. Several brokers on one large machine can use them. Give each its own cores
+    Cores beyond the computed number add little to that load. Several brokers on one large machine can use them. Give each its own cores
     with `taskset` or systemd's `CPUAffinity=`. `QUEEN_DATA_CPUS` alone would leave their stores on the same core.
     """

@@ -503,7 +503,8 @@ pub fn errors_markdown() -> String {
     let mut text = String::from(
         "# Errors\n\n\
          An error has a body such as `{\"error\":\"Not Found\",\"code\":\"no_such_route\"}`. `error` is for people and \
-         may change; `code` is for programs and is stable. A few errors add a `hint`. The last column is the \
+         may change; `code` is for programs and is stable. A few errors add a `hint`, and those of keys, locks and \
+         timers have their text in `detail`. The last column is the \
          `Retry-After` header. An error without it can still be temporary, as most 429s are: retry those with backoff. \
          A failed ack or a rolled-back transaction can have status 200, so check `success` too.\n\n\
          | status | code | meaning | retry after |\n|---|---|---|---|\n",

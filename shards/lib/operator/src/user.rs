@@ -107,7 +107,7 @@ pub(crate) enum Command {
     },
     /// Limit a user's bytes per second at each broker, or list all quotas
     Quota {
-        /// The user, or * for each user without a quota of its own
+        /// The user, or * for each user without that rate in a quota of its own
         #[arg(value_parser = user_name, requires = "rates")]
         name: Option<String>,
         #[command(flatten)]

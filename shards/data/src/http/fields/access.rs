@@ -63,7 +63,11 @@ const FILTER: [Field; 7] = [
     field("operation", Kind::Word(OPERATIONS), "Only those with this operation."),
     field("resourceType", Kind::Word(RESOURCE_TYPES), "Only those for this type."),
     field("name", Kind::Text, "Only those with exactly this name."),
-    field("pattern", Kind::Word(&["literal", "prefixed", "match"]), "With `match`: all rules that apply to `name`."),
+    field(
+        "pattern",
+        Kind::Word(&["literal", "prefixed", "match"]),
+        "With `match`: all rules that apply to `name`, or every rule without a `name`.",
+    ),
     field("permission", Kind::Word(PERMISSIONS), "Only those that allow, or deny."),
     field("host", Kind::Text, "Only those with exactly this host."),
 ];
@@ -81,8 +85,8 @@ pub(crate) const WHY: &[Field] = &[
 ];
 
 pub(crate) const CLIENT_QUOTA: &[Field] = &[
-    field("user", Kind::Text, "The user, or `*` for each user without a quota of its own."),
-    field("clientId", Kind::Text, "Kafka's `client.id`, or `*` for each without a quota of its own."),
+    field("user", Kind::Text, "The user, or `*` for each user without that rate in a quota of its own."),
+    field("clientId", Kind::Text, "Kafka's `client.id`, or `*` for each without that rate in a quota of its own."),
     field("producerByteRate", Kind::Integer(1), "Bytes per second to each broker."),
     field("consumerByteRate", Kind::Integer(1), "Bytes per second from each broker."),
 ];

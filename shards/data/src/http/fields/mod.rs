@@ -54,15 +54,22 @@ const PAYLOAD: Field = required("payload", Any, "Any JSON value. It arrives exac
 const GROUP: Field = field("group", Text, "The consumer group. Consumers without one share a default group.");
 const CONSUMER_GROUP: Field = field("consumerGroup", Text, "The same as `group`.");
 const WAIT: Field = field("wait", Boolean, "Whether to wait for a message if there is none; false by default.");
-const TIMEOUT: Field = field("timeout", Integer(0), "The longest wait in milliseconds; 30,000 by default.");
-const REPLY_TIMEOUT: Field =
-    field("timeout", Integer(1), "The longest wait for the reply in milliseconds; 30,000 by default.");
+const TIMEOUT: Field = field(
+    "timeout",
+    Integer(0),
+    "The longest wait in milliseconds; 30,000 by default. It is capped at 300,000 on an ephemeral queue, and at a day on a durable one.",
+);
+const REPLY_TIMEOUT: Field = field(
+    "timeout",
+    Integer(1),
+    "The longest wait for the reply in milliseconds; 30,000 by default, and capped at 300,000.",
+);
 const AUTO_ACK: Field = field(
     "autoAck",
     Boolean,
     "Whether delivery counts as the ack. Otherwise messages come back when their lease ends without one.",
 );
-const BATCH: Field = field("batch", Integer(1), "The maximum number of messages; 1 by default.");
+const BATCH: Field = field("batch", Integer(1), "The maximum number of messages; 1 by default, and capped at 10,000.");
 const CLUSTER: Field = field("cluster", Boolean, "Whether to sum over all brokers of the cluster.");
 
 const POP_MEMBERS: [Field; 8] = [QUEUE, ANY_PARTITION, GROUP, CONSUMER_GROUP, BATCH, WAIT, TIMEOUT, AUTO_ACK];
@@ -84,7 +91,7 @@ pub(crate) const QUEUES: &[Field] = &[
     field(
         "limit",
         Integer(1),
-        "The maximum number of queues. By default, as many as fit into one response; `more` says if that is not all.",
+        "The maximum number of queues. Without it, as many as fit into one response, and then `more` says if that is not all.",
     ),
     field("after", Text, "Only queues whose names come after this one."),
     CLUSTER,
@@ -92,7 +99,7 @@ pub(crate) const QUEUES: &[Field] = &[
 
 /// The body of an ephemeral push.
 pub(crate) const PUSH: &[Field] =
-    &[QUEUE, PARTITION, required("messages", Objects(&[PAYLOAD]), "The messages, in order.")];
+    &[QUEUE, PARTITION, required("messages", Objects(&[PAYLOAD]), "The messages, in order; at most 10,000.")];
 
 /// The body of an ephemeral ack.
 pub(crate) const ACK: &[Field] = &[
@@ -465,7 +472,7 @@ pub(crate) const TRANSACTION: &[Field] = &[
                         Text,
                         "A duplicate within `dedupWindowSeconds` rolls the transaction back, unless this is a retry of the same request.",
                     ),
-                    field("traceId", Text, "A UUID that comes back with the message."),
+                    field("traceId", Text, "A UUID that comes back with the message. Any other value is ignored."),
                     HEADERS,
                     KAFKA_TIMESTAMP,
                 ]),
@@ -519,7 +526,7 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
             field(
                 "leaseTime",
                 Integer(1),
-                "Seconds that a message waits for its ack; 300 by default, and 60 in a queue that a push or a pop has made.",
+                "Seconds that a message waits for its ack; 300 by default, but 60 in a queue created by its first use, over Kafka or with `ifAbsent`.",
             ),
             field(
                 "leaseMode",
@@ -534,7 +541,7 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
             field(
                 "deliveryLimit",
                 Integer(0),
-                "After this many failures and expired leases together, a message is a dead letter. 0, the default, is no limit.",
+                "After this many failures and expired leases together, a message has no retries left. 0, the default, is no limit.",
             ),
             field(
                 "backoffMs",
@@ -593,11 +600,16 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
                 "Whether `retentionSeconds` and `completedRetentionSeconds` apply; false by default.",
             ),
             field("retentionSeconds", Integer(0), "The age at which a message is removed."),
-            field("completedRetentionSeconds", Integer(0), "The age at which a consumed message is removed."),
+            field(
+                "completedRetentionSeconds",
+                Integer(0),
+                "The age at which a message is removed if every group has consumed it.",
+            ),
             field(
                 "maxWaitTimeSeconds",
                 Integer(0),
-                "The age at which a message is removed, even without `retentionEnabled`. 0, the default, keeps it.",
+                "The age at which a message is removed, even without `retentionEnabled`. 0, the default, keeps it. \
+                 No retention applies if `cleanup.policy` lacks `delete`.",
             ),
             field(
                 "retentionBytes",

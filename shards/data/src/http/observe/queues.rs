@@ -27,8 +27,8 @@ pub(super) fn delivery_times(page: &mut Page, shards: &[Observation], store: &St
         name,
         "histogram",
         "Time from a push to the first delivery of the message to each consumer group, or to each Kafka consumer. \
-         Redeliveries are not counted, nor are durable messages that are older than the group, nor replays. Without \
-         the option sla, every message older than a group's last seek counts as a replay.",
+         Redeliveries and replays are not counted. Nor are durable messages that are older than the group, except for \
+         the first group of a queue with the option sla. Without that option, every message older than a group's last seek counts as a replay.",
     );
     let mut ephemeral = TimeHistogram::default();
     shards.iter().for_each(|shard| ephemeral.add(&shard.delivered));

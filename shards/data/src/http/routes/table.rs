@@ -156,7 +156,7 @@ routes! {
     DurablePop "durable_pop" Durable Get ["/api/v1/pop/queue/:queue", "/api/v1/pop/queue/:queue/partition/:partition",
         "/api/v1/pop"], query DURABLE_POP, waits DurableWaitingPop "durable_pop_wait", tags [Undoable],
         => durable_pop(call, out), role ReadWrite, audit No, quota Consume, rights [Queue(Read), Group(Read), Clearance]
-        as "Read on the queue and on the group, and Create if the queue does not exist", errors [400] POP,
+        as "Read on the queue and on the group, and Create for a pop of a whole queue that does not exist", errors [400] POP,
         answer Json(&consuming::POPPED), 200 r#"{"success":true,"queue":"orders","partition":"eu","partitionId":"01a22c71-876f-7782-b533-e4d9568608bb","leaseId":"01a22c71-883a-7e60-b423-f19a512e55f3","consumerGroup":"billing","messages":[],"partitionsClaimed":1}"#, 204 "";
     /// Acknowledges one message. Completing it also completes the messages before it in its partition, unless the queue
     /// has leases per message.
@@ -171,7 +171,8 @@ routes! {
         => durable_ack_batch(call, out), role ReadWrite, audit No, quota No, rights [Group(Read), Clearance]
         as "Read on the queue and on the group",
         answer Json(&consuming::ACKED), 200 r#"[{"index":0,"transactionId":"order-8","success":true,"error":null,"leaseReleased":true,"dlq":false,"noop":false}]"#;
-    /// Pushes messages, acknowledges others, and changes keys and timers, all or nothing.
+    /// Pushes messages, acknowledges others, and changes keys and timers, all or nothing. A rollback can have the
+    /// status 200 too, so check `success`.
     Transaction "transaction" Durable Post ["/api/v1/transaction"], body TRANSACTION,
         => transaction(call, out), role ReadWrite, audit LockBreaks, quota Produce, rights [Items]
         as "what each of its parts needs", errors [400, 403, 413, 429, 503] TRANSACTION,
@@ -244,7 +245,8 @@ routes! {
         => read_resource(call), role Read, audit No, quota No, rights [Queue(Describe)]
         as "Describe on the queue, and DescribeConfigs for its options",
         answer Json(&queues::QUEUE), 200 r#"{"id":"01a22c71-875d-7a41-8c0e-3f1b6d2a9e57","name":"orders","namespace":"orders","task":"","createdAt":"2026-11-30T05:41:44.750Z","options":{"leaseTime":300,"retryLimit":3,"delayedProcessing":0,"windowBuffer":0,"minPopWaitTime":0,"dedupWindowSeconds":3600,"retentionSeconds":0,"completedRetentionSeconds":0,"maxWaitTimeSeconds":0,"priority":0,"ttl":3600,"maxSize":0,"retryDelay":1000,"retentionSinkHoldMaxSeconds":0,"deadLetterQueue":true,"dlqAfterMaxRetries":true,"encryptionEnabled":false,"retentionEnabled":false,"retentionSinkHold":false},"retainedBytes":0,"segments":{"segments":0,"messages":0},"totals":{"total":0,"pending":0,"processing":0,"completed":0,"failed":null,"deadLetter":0},"partitions":[]}"#;
-    /// Deletes the messages below some offsets, for all readers, by moving the starts of partitions.
+    /// Deletes the messages below some offsets, for all readers, by moving the starts of partitions. 409 if the
+    /// queue's `cleanup.policy` lacks `delete`.
     LogStart "log_start" Durable Post ["/api/v1/resources/queues/:queue/log-start"], body LOG_START, tags [QueueInPath],
         => move_log_starts(call), role Admin, audit WholeBody, quota No, rights [Queue(Delete)],
         answer Json(&topics::LOG_STARTS), 200 r#"{"queue":"orders","partitions":[{"partition":"eu","logStartOffset":7,"previousLogStartOffset":0}]}"#;
@@ -338,7 +340,7 @@ routes! {
         => list_kafka_members(call), role Read, audit No, quota No, rights [Group(Describe), Clearance]
         as "Describe on the group; it leaves out the queues without Describe",
         answer Json(&holders::MEMBERS), 200 r#"{"group":"billing","members":[{"clientId":"billing-1","host":"10.0.0.7","instanceId":null,"assignment":[{"queue":"orders","partitions":[0,1]}]}],"more":false}"#;
-    /// Sets where an existing consumer group starts in partitions that are new to it.
+    /// Sets where an existing consumer group starts in partitions that it has not read from yet.
     SubscribeGroup "group_subscription" Durable Post ["/api/v1/consumer-groups/:group/subscription"], body SUBSCRIPTION,
         => subscribe_consumer_group(call), role ReadWrite, audit Line, quota No, rights [Group(Read), Clearance]
         as "Read on the group; it skips the queues without Read",
@@ -431,7 +433,8 @@ routes! {
         => delete_stream(call), role Admin, audit Line, quota No, rights [Group(Delete), Stream(Delete)]
         as "Read on the source queue, and Delete on the group `streams.NAME`",
         answer Json(&streams::DELETED), 200 r#"{"success":true,"name":"totals","deleted":true}"#;
-    /// Reads the state that a query has in a partition. 413 if the rows have more than 32 MiB.
+    /// Reads the state that a query has in a partition. 413 if the rows have more than 32 MiB, or less if
+    /// `QUEEN_HTTP_MAX_UNSENT_BYTES` is below 64 MiB.
     StreamState "stream_state" Durable Post ["/streams/v1/state/get"], body STREAM_STATE,
         => read_stream_state(call), role Read, audit No, quota No, rights [Stream(Read), Partition(Read)]
         as "Read on the queue and on the group `streams.NAME`",
@@ -461,7 +464,7 @@ routes! {
     AuthCheck "auth_check" System Post ["/auth/check"], body AUTH_CHECK,
         => auth_check(call), role Open, audit No, quota No, rights [],
         answer Json(&access::CHECKED), 200 r#"{"users":true,"user":"shop","tenant":"11111111-1111-4111-8111-111111111111","roles":[],"isToken":null,"hasHostRules":false,"mayWriteSomeTopic":null,"mayDescribeAllTopics":null,"resources":[{"allowed":["write","describe"],"denied":[]}]}"#;
-    /// Lists the users, by name.
+    /// Lists the users, by name. Like the other routes of users, rules and quotas, it gets 409 without `QUEEN_USERS`.
     Users "users" Users Read ["/api/v1/access/users"], query USERS,
         => list_users(call), role Read, audit No, quota No, rights [Cluster(Describe)],
         answer Json(&access::USERS), 200 r#"{"users":[{"name":"shop","roles":[],"keys":[{"id":"5f0c2a9e41b7d368","createdAt":"2026-11-30T05:41:44.000Z","expiresAt":null}],"scram":[],"subjects":[]}],"next":null}"#;
@@ -530,7 +533,7 @@ routes! {
     Quota "quota" System Read ["/api/v1/system/ephemeral/quota/:tenant"],
         => quota(call), role Admin, audit No, quota No, rights [],
         answer Json(&system::GRANT), 200 r#"{"tenant":"11111111-1111-4111-8111-111111111111","enabled":true,"maxBytes":null,"maxQueues":null,"maxMsgsPerSec":null}"#;
-    /// Sets a tenant's grant.
+    /// Sets a tenant's grant. The default tenant cannot have one.
     PutQuota "quota_put" System Put ["/api/v1/system/ephemeral/quota/:tenant"], body GRANT,
         => quota(call), role Admin, audit Line, quota No, rights [],
         answer Json(&system::GRANT), 200 r#"{"tenant":"11111111-1111-4111-8111-111111111111","enabled":true,"maxBytes":null,"maxQueues":null,"maxMsgsPerSec":null}"#;
@@ -664,7 +667,8 @@ routes! {
     Slow "slow" Node Read ["/api/v1/slow"], query SLOW, tags [NamesQueues, OfPage],
         => slow_requests(call), role Read, audit No, quota No, rights [],
         answer Json(&live::SLOW), 200 r#"{"serverId":"a","nowMs":1796017304750,"windowSeconds":600,"thresholdUs":1000,"requests":[{"atMs":1796017301200,"shard":0,"protocol":"http","route":"durable_push","tenant":null,"queue":"orders","bytes":120,"totalUs":5000,"waitedUs":0,"cause":"store","partsUs":{"turn":0,"work":10,"lane":0,"store":4990,"socket":0,"kernel":0,"peer":0}}]}"#;
-    /// Shows all metrics in the text format of Prometheus. By default it is in `JWT_SKIP_PATHS`, and needs no token.
+    /// Shows the metrics in the text format of Prometheus. By default it is in `JWT_SKIP_PATHS`, and needs no token.
+    /// If tokens are required, it names queues only to a caller with one.
     Prometheus "prometheus" Node Read ["/metrics/prometheus"], tags [NamesQueues],
         => report(call), role Read, audit No, quota No, rights [],
         answer Text(&["text/plain"]), 200 "";

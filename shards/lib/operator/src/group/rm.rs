@@ -14,7 +14,8 @@ use crate::{
 /// Delete a group with its positions and leases
 ///
 /// Stop its consumers first: their next pop creates the group anew, and may skip or repeat messages. Durable messages and
-/// dead letters stay. An ephemeral queue drops the messages that only this group had yet to consume.
+/// dead letters stay. An ephemeral queue drops the messages that only this group had yet to consume, unless it was the
+/// last group.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Rm {
     /// The group
