@@ -188,6 +188,30 @@ def test_a_group_that_reads_named_partitions_over_http_does_not_expire(store, st
     assert (readers.offsets(), node.pop()) == ({0: 0}, [])
 
 
+@pytest.mark.full
+def test_a_group_that_pops_one_partition_of_another_queue_does_not_expire(start_node):
+    node = start_node(QUEEN_KAFKA_OFFSETS_RETENTION_MINUTES="1")
+    readers = Group(wire := node.connect(), "readers")
+    ok(wire.create(width=1))
+    ok(readers.commit({0: 0}))
+    node.push("a", partition="eu", queue="other")
+    assert node.call("GET", "pop/queue/other/partition/eu?consumerGroup=readers&subscriptionMode=all&autoAck=true")
+    wait_for_expiry(Group(wire, "unused"))
+    assert readers.offsets() == {0: 0}
+
+
+@pytest.mark.parametrize("deletion, again", [(Group.delete_offset, ["0"]), (Group.delete, ["0", "eu"])])
+def test_positions_in_named_partitions_go_with_their_group_and_not_with_its_last_offset(node, wire, deletion, again):
+    def pop_all():
+        return sorted(message["data"] for message in node.pop("autoAck=true&partitions=10"))
+
+    for partition in "0", "eu":
+        node.push(partition, partition=partition)
+    assert pop_all() == ["0", "eu"]
+    ok(deletion(Group(wire, "readers")))
+    assert pop_all() == again
+
+
 def test_c38_a_group_id_has_1_to_255_characters(wire):
     assert {Group(wire, name).join().error_code for name in ("", "a" * 256)} == {Code.INVALID_GROUP_ID}
     ok(Group(wire, "a" * 255).enter().commit({0: 1}))

@@ -2,7 +2,7 @@
 //!
 //! No client is at hand, so this sees only the tenant of the process's own token.
 
-use std::{rc::Rc, time::Duration};
+use std::{collections::HashMap, rc::Rc, time::Duration};
 
 use queen_listener::kafka::{
     storage::{Credential, Refusal},
@@ -12,8 +12,14 @@ use queen_model::kafka::{
     facade_keys::{self, GROUPS_PREFIX, Group},
     groups::GroupId,
 };
+use serde::de::IgnoredAny;
 
-use crate::{Backend, access, keys, transactions};
+use super::read;
+use crate::{
+    Backend, access, keys,
+    queen::{Call, escaped},
+    transactions,
+};
 
 pub(crate) async fn idle_groups(
     backend: &Rc<Backend>,
@@ -40,7 +46,7 @@ pub(crate) async fn idle_groups(
         let due =
             aged.into_iter().zip(have_offsets).filter(|((_, is_overdue), has_offsets)| *is_overdue || !has_offsets);
         for group in due.map(|((name, _), _)| GroupId { tenant: credential.tenant, name }) {
-            if transactions::staged_keys(backend, &group).await?.is_empty() {
+            if transactions::staged_keys(backend, &group).await?.is_empty() && !pops_elsewhere(backend, &group).await? {
                 idle.push(group);
             }
         }
@@ -54,4 +60,16 @@ pub(crate) async fn idle_groups(
             return Ok(idle);
         }
     }
+}
+
+/// Whether a group has cursors in a queue that its offsets do not show. Pops of single partitions leave such cursors, because
+/// they do not register the group.
+async fn pops_elsewhere(backend: &Rc<Backend>, group: &GroupId) -> Result<bool, Refusal> {
+    let (credential, path) = (Credential::PROCESS, format!("/api/v1/consumer-groups/{}", escaped(&group.name)));
+    let answer = backend.queen.call(&credential, Call::get(path)).await?.success()?;
+    let mut queues: HashMap<String, IgnoredAny> = answer.long_json().await?;
+    for topic in read::counting(backend, &credential, &group.name, None).await? {
+        queues.remove(&topic.name);
+    }
+    Ok(!queues.is_empty())
 }

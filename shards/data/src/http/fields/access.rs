@@ -66,7 +66,7 @@ const FILTER: [Field; 7] = [
     field(
         "pattern",
         Kind::Word(&["literal", "prefixed", "match"]),
-        "With `match`: all rules that apply to `name`, or every rule without a `name`.",
+        "With `match`: all rules that apply to `name`. If that is not given, all rules.",
     ),
     field("permission", Kind::Word(PERMISSIONS), "Only those that allow, or deny."),
     field("host", Kind::Text, "Only those with exactly this host."),

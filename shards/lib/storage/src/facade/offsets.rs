@@ -295,7 +295,7 @@ pub(super) async fn adopt<D: FacadeQueries>(db: &D, group: &GroupId) -> Result<A
         let (id, name) = (of.queue.id, Arc::clone(&of.queue.name));
         let merge = Merge::read(db, group, of).await?;
         let topic = merge.offsets(&name);
-        if topic.offsets.is_empty() {
+        if has_left(db, group, &topic).await? {
             adopted.changed.extend(delete_cursors(db, group, Some(name)).await?);
             has_left_queue = true;
         } else {
@@ -311,14 +311,25 @@ pub(super) async fn adopt<D: FacadeQueries>(db: &D, group: &GroupId) -> Result<A
         let tombstones = merge.keys.iter().filter(|key| key.is_tombstone());
         keys::delete(db, group.tenant, &tombstones.map(OffsetKey::deletion).collect::<Vec<_>>()).await?;
     }
-    if has_left_queue
-        && db.run(&RegisteredQueues { group }).await?.is_empty()
-        && keys::named(db, group.tenant, [group_key(&group.name)], |_| Some(())).await?.is_empty()
-    {
+    if has_left_queue && db.run(&RegisteredQueues { group }).await?.is_empty() && !is_listed(db, group).await? {
         // A facade has deleted the whole group.
         adopted.changed.extend(delete_cursors(db, group, None).await?);
     }
     Ok(adopted)
+}
+
+/// Whether tombstones have taken a group out of a queue. Its cursors without an index only go with the whole group.
+pub(super) async fn has_left<D: FacadeQueries>(
+    db: &D,
+    group: &GroupId,
+    topic: &TopicOffsets,
+) -> Result<bool, D::Error> {
+    Ok(topic.offsets.is_empty() && !(topic.has_other_cursors && is_listed(db, group).await?))
+}
+
+/// Whether a facade has written the group's own key, which it deletes with the group.
+async fn is_listed<D: FacadeQueries>(db: &D, group: &GroupId) -> Result<bool, D::Error> {
+    Ok(!keys::named(db, group.tenant, [group_key(&group.name)], |_| Some(())).await?.is_empty())
 }
 
 /// Deletes a group from one queue, or altogether, and leaves its keys.

@@ -118,7 +118,7 @@ async fn overlays<D: FacadeQueries>(
         if offsets::ignores_keys(db, &group).await? {
             continue;
         }
-        if !has_offset && offsets::in_queue(db, &group, queue.clone()).await?.offsets.is_empty() {
+        if !has_offset && offsets::has_left(db, &group, &offsets::in_queue(db, &group, queue.clone()).await?).await? {
             overlays.push(Overlay { group: group.name, partitions: ids.iter().map(|&id| (id, Keyed::Gone)).collect() });
             continue;
         }
