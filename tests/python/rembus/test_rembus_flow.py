@@ -297,6 +297,25 @@ async def test_an_ephemeral_queue_that_is_first_used_during_an_outage_gets_its_p
             await asyncio.sleep(0.1)
 
 
+async def test_a_durable_subscription_from_an_outage_gets_its_queue_afterwards(start, database):  # noqa: F811
+    broker = start(DATABASE_URL=database)
+    publisher, subscriber = await Link.open(broker), await Link.open(broker, "reader")
+    with outage(database):
+        eventually("the outage", lambda: broker.get("/health")["database"] == "disconnected")
+        for topic in ("ended", "live", "news"):
+            assert (await subscriber.command("subscribe", topic, msg_from=1e18))[2] == OK
+        assert (await subscriber.command("unsubscribe", "ended"))[2] == OK
+        await subscribe(subscriber, "live")
+        await subscriber.socket.close()
+    eventually("the database", lambda: broker.get("/health")["database"] == "connected")
+    queues = eventually("the queue", lambda: broker.get("/api/v1/resources/queues")["queues"])
+    assert [queue["name"] for queue in queues] == ["news"]
+    await publish_acked(publisher, "news", "while away")
+    subscriber = await Link.open(broker, "reader")
+    await subscriber.command("reactive", status=True)
+    assert (await subscriber.receive_kind(PUBLICATION))[-1] == ["while away"]
+
+
 async def test_a_new_queue_joins_its_topic_and_replays_nothing_to_a_later_subscriber(broker):
     publisher, subscriber = await Link.open(broker), await Link.open(broker)
     for topic in ("busy", "idle", "subscribed"):

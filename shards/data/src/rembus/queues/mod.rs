@@ -8,6 +8,7 @@ mod backlog;
 mod catalog;
 mod durable;
 mod message;
+mod postponed;
 mod tail;
 
 use std::{
@@ -45,6 +46,7 @@ use self::{
     catalog::{Kind, LOOK_UP_TIMEOUT, NO_QUEUES, QueueName},
     durable::DurableSubscription,
     message::{Message, SharedMessages},
+    postponed::Postponed,
     tail::Tail,
 };
 pub(super) use self::{
@@ -73,6 +75,7 @@ pub(super) struct Queues {
     tails: RefCell<HashMap<QueueName, Rc<Tail>>>,
     /// The durable subscriptions, by the subscriber's name.
     durables: RefCell<HashMap<Arc<str>, Vec<Rc<DurableSubscription>>>>,
+    postponed: Postponed,
     messages: SharedMessages,
 }
 
@@ -110,6 +113,7 @@ impl Queues {
             last_looked_up: RefCell::default(),
             tails: RefCell::default(),
             durables: RefCell::default(),
+            postponed: Postponed::default(),
             messages: SharedMessages::default(),
         }
     }
@@ -171,6 +175,7 @@ impl Rembus {
         rt::spawn_local(async move {
             loop {
                 rt::sleep(LOOK_UP_INTERVAL).await;
+                rembus.prepare_postponed().await;
                 rembus.find_new_queues().await;
             }
         })
@@ -511,6 +516,9 @@ impl Rembus {
 
     async fn prepare_one(self: &Rc<Self>, queue: &QueueName, subscription: &Subscription) {
         let Subscription { tenant, topic, name, user, since, no_creation } = subscription;
+        if let (Some(name), Since::Now) = (name, since) {
+            self.hub().queues.postponed.remove(name, queue);
+        }
         let is_queue = self.hub().queues.catalog.is_durable(queue);
         let subscriber = match (name, since) {
             (Some(name), Since::Missed(ns)) => Some((name, start_at(*ns))),
@@ -532,7 +540,11 @@ impl Rembus {
             return;
         };
         let was_ephemeral = matches!(self.hub().queues.catalog.kind(queue), Some(Kind::EphemeralQueue { .. }));
-        if !is_queue && !self.make_queue(queue).await {
+        if !is_queue && let Err(failure) = self.make_queue(queue).await {
+            tracing::warn!("rembus: cannot keep publications to {topic}: {failure}");
+            if postponed::is_passing(&failure) {
+                self.hub().queues.postponed.add(name, queue, subscription);
+            }
             return;
         }
         if was_ephemeral {
@@ -562,29 +574,21 @@ impl Rembus {
         }
     }
 
-    /// Creates a queue that keeps its messages for an hour. Returns whether the queue exists now.
-    async fn make_queue(&self, queue: &QueueName) -> bool {
+    /// Creates a queue that keeps its messages for an hour, unless it exists.
+    async fn make_queue(&self, queue: &QueueName) -> Result<(), Failure> {
         let ((tenant, name), store) = (queue.clone(), &self.shard.store);
         // The catalog may not know of a queue that exists. That one has to keep its own retention.
         let options =
             Box::new(QueueOptions { retention_enabled: true, retention_s: RETENTION_S, ..QueueOptions::default() });
-        match store.request(Request::CreateTopic { tenant, name: Arc::clone(&name), options }).await {
-            Ok(Answer::TopicCreated(created)) => {
-                if created.is_some() {
-                    // It has the namespace and the task that its name suggests, so pops by those would take from it.
-                    let (namespace, task) = (Change::Set(String::new()), Change::Set(String::new()));
-                    let patch = Box::new(OptionsPatch { namespace, task, ..OptionsPatch::default() });
-                    drop(store.request(Request::Configure { tenant, queue: name, patch }).await);
-                }
-                self.hub().queues.catalog.note(queue, Kind::DurableQueue);
-                true
-            }
-            outcome => {
-                let why = outcome.err().map_or_else(String::new, |failure| failure.to_string());
-                tracing::warn!("rembus: cannot keep publications to {}: {why}", queue.1);
-                false
-            }
+        let answer = store.request(Request::CreateTopic { tenant, name: Arc::clone(&name), options }).await?;
+        if matches!(answer, Answer::TopicCreated(Some(_))) {
+            // It has the namespace and the task that its name suggests, so pops by those would take from it.
+            let (namespace, task) = (Change::Set(String::new()), Change::Set(String::new()));
+            let patch = Box::new(OptionsPatch { namespace, task, ..OptionsPatch::default() });
+            drop(store.request(Request::Configure { tenant, queue: name, patch }).await);
         }
+        self.hub().queues.catalog.note(queue, Kind::DurableQueue);
+        Ok(())
     }
 
     /// Ends a durable subscription, and deletes its consumer group. `user` is for the audit log.

@@ -317,6 +317,12 @@ impl<H: Host> Router<H> {
         }
     }
 
+    /// Whether the subscriber with this name has subscribed to a topic, durably or not.
+    #[must_use]
+    pub fn has_subscribed(&self, name: &str, topic: &str) -> bool {
+        self.peer_of_subscriber(name).is_some_and(|peer| self.peers[peer].subscribed.contains(topic))
+    }
+
     /// Whether a durable subscriber accepts publications now.
     #[must_use]
     pub fn is_present(&self, name: &str) -> bool {
