@@ -149,9 +149,9 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
         postgres.refuse_users(Arc::clone(&keeper.store_found_users));
     }
     let (store, declared) = Store::open(store_config, data_dir.path(), on_event).map_err(|error| match error {
-        StoreError::Sqlite(SqliteError::Executor(error)) | StoreError::Postgres(PostgresError::Executor(error)) => {
-            ServeError::of_executor(error, executors)
-        }
+        StoreError::Sqlite(SqliteError::Executor(error))
+        | StoreError::Postgres(PostgresError::Executor(error))
+        | StoreError::Maintenance(error) => ServeError::of_executor(error, executors),
         error => error.into(),
     })?;
     tracing::info!("connections: at most {max_connections}, of {} open files", open_files);

@@ -16,8 +16,8 @@ use crate::common::{Database, cpus};
 
 const MIB: u64 = 1 << 20;
 
-/// The limit of the short forms. It leaves room for some 2,000 partitions.
-const LOW_LIMIT: u64 = 80 * MIB;
+/// The limit of the short forms. It leaves room for some 2,000 partitions. glommio's own threads and rings take 8 MiB.
+const LOW_LIMIT: u64 = if cfg!(feature = "glommio") { 88 * MIB } else { 80 * MIB };
 
 /// What the connections to PostgreSQL take.
 const POSTGRESQL_BYTES: u64 = 24 * MIB;
