@@ -21,12 +21,18 @@ readonly NOT_ON_GLOMMIO=(
     "broker drivers::where_io_uring_is_forbidden_the_broker_serves_on_epoll_and_warns_once_with_the_remedy: needs epoll"
     "broker observability::an_idle_broker_does_not_show_up_as_iowait: glommio does not ask the kernel for that"
     "python facade/test_kafka_facade_process.py::test_an_executor_is_pinned_to_each_named_core_and_no_file_is_written[epoll]: needs epoll"
+    "python operator/test_doctor.py::test_a_check_tells_its_cases_apart[locked-memory warn LimitMEMLOCK=8388608]: needs epoll"
+    "python operator/test_doctor.py::test_a_check_tells_its_cases_apart[locked-memory warn prlimit]: needs epoll"
+    "python operator/test_doctor.py::test_a_check_tells_its_cases_apart[io-uring warn io_uring_disabled=0]: needs epoll"
+    "python operator/test_doctor.py::test_a_check_tells_its_cases_apart[io-uring warn seccomp=deploy/seccomp.json]: needs epoll"
+    "python operator/test_doctor.py::test_a_filter_that_forbids_io_uring_is_found: needs epoll"
     "python operator/test_slow.py::test_a_busy_loop_on_a_data_core_shows_as_kernel: glommio does not tell when it polls"
     "python operator/test_slow.py::test_the_time_before_a_sleeping_shard_gets_its_core_shows_as_kernel: the same"
     "python operator/test_slow.py::test_a_request_behind_a_large_one_on_its_connection_shows_as_turn: the same"
     "python storage/test_storage_journal.py::test_on_epoll_a_thread_writes_and_syncs_the_frames: needs epoll"
     "python storage/test_storage_power.py::test_a_broker_that_lacks_one_of_its_syncs_is_caught[a frame on epoll]: needs epoll"
     "python storage/test_storage_power.py::test_a_broker_that_lacks_one_of_its_syncs_is_caught[a frame in the ring]: glommio's rings write no files"
+    "python storage/test_storage_power.py::test_a_broker_that_lacks_one_of_its_syncs_is_caught[a new file]: the same"
 )
 
 list_parts() {
