@@ -233,6 +233,14 @@ def take_the_free_space(store):
             file.write(NOISE)
 
 
+def take_the_spare_pages(store):
+    database = store.directory / "queen.db"
+    with store.node.frozen():
+        # As a checkpoint does.
+        os.truncate(database, database.stat().st_size)
+        take_the_free_space(store)
+
+
 def fill_the_disk(store):
     """As another program might, until the broker refuses a write to `goes`."""
     take_the_free_space(store)
@@ -297,16 +305,35 @@ def test_a_program_that_keeps_the_disk_full_does_not_get_the_space_of_pops_and_d
 
 
 def test_a_queue_can_be_deleted_although_another_program_has_got_the_spare_pages(full_and_wide):
-    database = full_and_wide.directory / "queen.db"
-    with full_and_wide.node.frozen():
-        # As a checkpoint does.
-        os.truncate(database, database.stat().st_size)
-        take_the_free_space(full_and_wide)
+    take_the_spare_pages(full_and_wide)
     for _ in range(WIDTH):
         with contextlib.suppress(urllib.error.HTTPError):
             full_and_wide.node.call("GET", POP_WIDE)
         take_the_free_space(full_and_wide)
     assert full_and_wide.node.call("DELETE", "resources/queues/wide")["deleted"]
+
+
+@pytest.mark.parametrize("has_spare_pages", [True, False])
+def test_a_queue_of_many_partitions_is_deleted_on_a_full_disk_and_its_rows_go(on_a_small_disk, tmp_path, has_spare_pages):
+    store = on_a_small_disk(100 * MIB, 2 * MIB, 500_000)
+    store.create("goes")
+    for first in range(0, 20_000, 2000):
+        items = [{"queue": "wide", "partition": str(n), "payload": 1} for n in range(first, first + 2000)]
+        store.node.call("POST", "push", {"items": items})
+    fill_the_disk(store)
+    if not has_spare_pages:
+        take_the_spare_pages(store)
+    assert store.node.call("DELETE", "resources/queues/wide")["deleted"]
+
+    def segments():
+        # SQLite cannot open a file in another mount namespace.
+        with store.node.frozen():
+            for name in "queen.db", "queen.db-wal":
+                shutil.copy(store.directory / name, tmp_path)
+        with contextlib.closing(sqlite3.connect(tmp_path / "queen.db")) as database:
+            return database.execute("SELECT count(*) FROM segment").fetchone()[0]
+
+    eventually("its rows to go", lambda: segments() == store.ends["goes"])
 
 
 @pytest.mark.full

@@ -109,17 +109,14 @@ fn configure(
     Ok(AdminOutcome::Configured(row, groups))
 }
 
-/// Removes at most `limit` of the oldest segments of one partition of a queue. False if the queue has no segments left.
+/// Removes at most `limit` segments of a queue, the oldest of each partition first. False if it has no segments left.
 /// If the queue is not deleted afterwards, it keeps its other segments.
 pub(crate) fn remove_oldest(connection: &Connection, tenant: TenantId, name: &str, limit: u32) -> Result<bool> {
     let sql = "DELETE FROM segment WHERE rowid IN (
-        SELECT rowid FROM segment WHERE partition_id = (
-            SELECT p.id FROM queue q JOIN partition p ON p.queue_id = q.id
-            WHERE q.tenant = ?1 AND q.name = ?2 AND EXISTS (SELECT 1 FROM segment s WHERE s.partition_id = p.id)
-            LIMIT 1)
-        ORDER BY base LIMIT ?3)";
-    let removed = connection.change(sql, params![tenant.0, name, limit])?;
-    Ok(removed > 0)
+        SELECT s.rowid FROM partition p CROSS JOIN segment s ON s.partition_id = p.id
+        WHERE p.queue_id = (SELECT id FROM queue WHERE tenant = ?1 AND name = ?2)
+        ORDER BY p.number, s.base LIMIT ?3)";
+    Ok(connection.change(sql, params![tenant.0, name, limit])? == limit as usize)
 }
 
 /// Deletes a queue. All writes wait for this, so most of its rows are left to [`reclaim::remove_dropped`]. Readers reach

@@ -278,6 +278,19 @@ fn a_deleted_queue_is_gone_at_once_and_its_rows_go_in_small_steps_also_after_a_r
 }
 
 #[test]
+fn a_step_on_a_full_disk_takes_the_oldest_segments_of_several_partitions_and_reads_no_others() {
+    let meter = Meter::new();
+    let rows = "INSERT INTO segment (partition_id, base, next, stamp_us, ahead_us, hashes, data)
+        SELECT id, base, base + 1, n, 0, x'', x'' FROM other, (SELECT 1 AS base UNION ALL SELECT 0)";
+    meter.connection.execute_batch(rows).unwrap();
+    assert!(meter.assert_cheap(&"a step", |connection| admin::remove_oldest(connection, TENANT, "wide", 5)));
+    let sql =
+        "SELECT group_concat(stamp_us || '/' || base, ' ' ORDER BY stamp_us, base) FROM segment WHERE stamp_us < 6";
+    assert_eq!(meter.connection.query_row(sql, [], |row| row.get(0)), Ok("1/0 1/1 4/1 5/0 5/1".to_owned()));
+    assert!(!admin::remove_oldest(&meter.connection, TENANT, "small", 5).unwrap());
+}
+
+#[test]
 fn a_long_statement_spends_the_budget_of_its_thread() {
     let dir = tempfile::tempdir().unwrap();
     let connection = Sqlite::open(dir.path()).unwrap().0.connection;

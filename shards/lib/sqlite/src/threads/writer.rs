@@ -64,6 +64,10 @@ const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to look whether the checkpoint has ended that bulk work waits for.
 const HOLD_INTERVAL: Duration = Duration::from_micros(200);
 
+/// On a full disk, this many steps remove segments of a queue before it is deleted, since the deletion may need their
+/// pages. All writes wait for them, so the other segments go afterwards, as they do on any disk.
+const STEPS_BEFORE_DELETION: u32 = 16;
+
 /// What the thread is asked to do.
 pub(crate) enum Order {
     /// A job.
@@ -398,8 +402,13 @@ impl Writer {
     fn write_single(&mut self, write: &Write) -> Result<Vec<Outcome>> {
         match &write.job {
             Job::Log(Work::Admin(Admin::Delete { tenant, name })) => {
-                while admin::remove_oldest(&self.connection, *tenant, name, STEP_SEGMENTS)? {
+                for _ in 0..STEPS_BEFORE_DELETION {
+                    // Segments of several partitions lie on more pages, so this is half a step.
+                    let has_more = admin::remove_oldest(&self.connection, *tenant, name, STEP_SEGMENTS / 2)?;
                     self.space.allow_growth_for(&write.job, &self.connection)?;
+                    if !has_more {
+                        break;
+                    }
                 }
             }
             Job::Log(Work::Admin(Admin::Reclaim { limit })) => {
