@@ -14,6 +14,9 @@ const SMALL_SEGMENT_BYTES: u64 = 64;
 /// The most segments that a step removes beyond its limit, to keep up with appends.
 const SEGMENTS_EXTRA_MAX: u64 = 4000;
 
+/// So many ids fit into the one page of an empty `dropped_partition`.
+const DROPPED_PARTITIONS_MAX: u32 = 128;
+
 /// What a step may still remove.
 struct Allowance {
     segments: u32,
@@ -115,11 +118,14 @@ pub(crate) fn remove_partitions(transaction: &Connection, queue: [u8; 16], rows:
 }
 
 /// Removes about this many rows of deleted queues from each table, in a transaction of its own. True if there may be more.
+/// It needs no new page, since on a full disk pushes may have taken all that earlier steps have freed.
 pub(crate) fn remove_dropped(transaction: &Connection, rows: u32) -> Result<bool> {
     let (bytes, rows) = (step_bytes(rows), rows.min(STEP_SEGMENTS));
     let queue = transaction.first("SELECT id FROM dropped_queue", [], |row| row.get(0))?;
-    if let Some(queue) = queue {
-        remove_partitions(transaction, queue, rows)?;
+    if let Some(queue) = queue
+        && !transaction.has_row("SELECT 1 FROM dropped_partition", [])?
+    {
+        remove_partitions(transaction, queue, rows.min(DROPPED_PARTITIONS_MAX))?;
     }
     if aborted::remove_dropped(transaction, rows)? == rows {
         return Ok(true);
@@ -171,5 +177,26 @@ mod tests {
             let more = remove_dropped(&connection, 1000).unwrap();
             assert_eq!((more, count(&connection, "segment"), count(&connection, "dropped_partition")), expected);
         }
+    }
+
+    #[test]
+    fn a_deleted_queue_goes_although_others_take_every_free_page() {
+        let dir = tempfile::tempdir().unwrap();
+        let connection = Sqlite::open(dir.path()).unwrap().0.connection;
+        let rows = "INSERT INTO dropped_queue VALUES (zeroblob(16));
+            INSERT INTO partition (id, queue_id, name, created_us)
+                WITH RECURSIVE numbers(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM numbers LIMIT 1000)
+                SELECT CAST(format('%016d', n) AS BLOB), zeroblob(16), n, 0 FROM numbers;
+            INSERT INTO segment (partition_id, base, next, stamp_us, ahead_us, hashes, data)
+                SELECT p.id, value, value + 1, 0, 0, x'', x'' FROM partition p, json_each('[0, 1, 2]');
+            CREATE TABLE pushed (page BLOB);
+            PRAGMA synchronous = OFF;
+            PRAGMA max_page_count = 1";
+        connection.execute_batch(rows).unwrap();
+        while has_dropped(&connection).unwrap() {
+            while connection.execute("INSERT INTO pushed VALUES (zeroblob(3000))", []).is_ok() {}
+            remove_dropped(&connection, 1000).unwrap();
+        }
+        assert!(!connection.has_row("SELECT 1 FROM segment UNION ALL SELECT 1 FROM partition", []).unwrap());
     }
 }
