@@ -166,6 +166,23 @@ pub fn append_response<'a>(out: &mut Vec<u8>, version: i16, correlation_id: i32,
     assert!(gaps.is_empty(), "external records need append_fetch_response");
 }
 
+/// Encodes a response with its length and header. A large one comes in chunks, so that it takes about its size: one
+/// buffer that doubles would take up to three times that.
+///
+/// # Panics
+///
+/// As [`append_response`].
+pub fn response_chunks<'a, R: ResponseBody<'a>>(
+    version: i16,
+    correlation_id: i32,
+    response: &R,
+) -> impl Iterator<Item = Vec<u8>> + use<R> {
+    let (mut full, mut last) = (Vec::new(), Vec::with_capacity(128));
+    let writer = Writer::begin_frame(&mut last, R::API.format(version)).in_chunks(&mut full);
+    assert!(write_response(writer, correlation_id, response).is_empty(), "external records need append_fetch_response");
+    full.into_iter().chain([last])
+}
+
 /// Appends a Fetch or ShareFetch response without copying its records.
 ///
 /// Returns one index into `out` for each [`Records::External`](super::Records::External), in order. The caller sends
@@ -181,7 +198,11 @@ pub fn append_fetch_response<'a, R: ResponseBody<'a>>(
     correlation_id: i32,
     response: &R,
 ) -> Vec<usize> {
-    let mut writer = Writer::begin_frame(out, R::API.format(version));
+    write_response(Writer::begin_frame(out, R::API.format(version)), correlation_id, response)
+}
+
+#[inline]
+fn write_response<'a, R: ResponseBody<'a>>(mut writer: Writer<'_>, correlation_id: i32, response: &R) -> Vec<usize> {
     correlation_id.write(&mut writer);
     if response_header_can_have_tags(R::API) {
         writer.no_tagged_fields();

@@ -98,7 +98,7 @@ pub use error_code::{ErrorCode, error_message};
 pub use field::{Float, QUICK_ELEMENTS, Records, Uuid};
 pub use frame::{
     LENGTH_BYTES, RequestHeader, append_fetch_response, append_request, append_response, count_elements_lossy,
-    decode_request, decode_request_lossy, decode_request_within, decode_response, next_frame,
+    decode_request, decode_request_lossy, decode_request_within, decode_response, next_frame, response_chunks,
 };
 pub use metadata_topics::MetadataTopics;
 pub use reader::{DecodeError, REQUEST_ELEMENTS_MAX};

@@ -4,6 +4,10 @@ use queen_coop as coop;
 
 use super::{LENGTH_BYTES, api::Format, field::Field, reader::STRING_BYTES_MAX};
 
+/// The capacity of a chunk of a large frame, and how much of that is kept for its last array element.
+const CHUNK_BYTES: usize = 1024 * 1024;
+const LAST_ELEMENT_BYTES: usize = CHUNK_BYTES / 8;
+
 /// A frame under construction. Its methods write null for `None`.
 pub struct Writer<'a> {
     pub format: Format,
@@ -13,25 +17,33 @@ pub struct Writer<'a> {
     gaps: Vec<usize>,
     gap_bytes: usize,
     is_part: bool,
+    /// The chunks before `out`, if the frame may have several.
+    full: Option<&'a mut Vec<Vec<u8>>>,
 }
 
 impl<'a> Writer<'a> {
     pub fn begin_frame(out: &'a mut Vec<u8>, format: Format) -> Self {
         let frame_start = out.len();
         out.extend_from_slice(&[0; LENGTH_BYTES]);
-        Self { format, out, frame_start, gaps: Vec::new(), gap_bytes: 0, is_part: false }
+        Self { format, out, frame_start, gaps: Vec::new(), gap_bytes: 0, is_part: false, full: None }
+    }
+
+    /// Moves the buffer to `full` whenever it is large, and goes on in a new one. The frame must have no gaps.
+    pub fn in_chunks(self, full: &'a mut Vec<Vec<u8>>) -> Self {
+        Self { full: Some(full), ..self }
     }
 
     /// One for a part that fills a gap of a frame.
     pub fn begin_part(out: &'a mut Vec<u8>, format: Format) -> Self {
-        Self { format, frame_start: out.len(), out, gaps: Vec::new(), gap_bytes: 0, is_part: true }
+        Self { format, frame_start: out.len(), out, gaps: Vec::new(), gap_bytes: 0, is_part: true, full: None }
     }
 
     /// Fills in the frame's length and returns the positions of its gaps.
     pub fn finish_frame(self) -> Vec<usize> {
-        let (prefix, frame) = self.out[self.frame_start..].split_at_mut(LENGTH_BYTES);
-        let len = i32::try_from(frame.len() + self.gap_bytes).expect("a frame is smaller than 2 GiB");
-        prefix.copy_from_slice(&len.to_be_bytes());
+        let full = self.full.map(Vec::as_mut_slice).unwrap_or_default();
+        let bytes = full.iter().map(Vec::len).sum::<usize>() + self.out.len() + self.gap_bytes;
+        let len = i32::try_from(bytes - self.frame_start - LENGTH_BYTES).expect("a frame is smaller than 2 GiB");
+        full.first_mut().unwrap_or(self.out)[self.frame_start..][..LENGTH_BYTES].copy_from_slice(&len.to_be_bytes());
         self.gaps
     }
 
@@ -44,7 +56,12 @@ impl<'a> Writer<'a> {
     #[inline]
     pub fn make_room(&mut self) {
         if self.out.len() > coop::STEP_BYTES && !self.is_part {
-            coop::reserve(self.out, coop::STEP_BYTES);
+            match &mut self.full {
+                Some(full) if self.out.len() > CHUNK_BYTES - LAST_ELEMENT_BYTES => {
+                    full.push(std::mem::replace(self.out, Vec::with_capacity(CHUNK_BYTES)));
+                }
+                _ => coop::reserve(self.out, coop::STEP_BYTES),
+            }
         }
     }
 

@@ -64,7 +64,7 @@ use queen_model::{
     row::{QUEUE_MODE, QueueRow},
 };
 use queen_runtime as rt;
-use queen_wire::kafka::{Api, DecodeError, ErrorCode, Replacements, RequestHeader, ResponseBody, append_response};
+use queen_wire::kafka::{Api, DecodeError, ErrorCode, Replacements, RequestHeader, ResponseBody, response_chunks};
 
 pub(super) use self::{fetch::IdleFetch, produce::ProducerState, sasl::SaslState};
 use super::{
@@ -113,9 +113,7 @@ pub(super) struct Frame {
 
 impl Frame {
     fn of<'a>(version: i16, correlation_id: i32, response: &impl ResponseBody<'a>) -> Self {
-        let mut bytes = Vec::with_capacity(128);
-        append_response(&mut bytes, version, correlation_id, response);
-        Self { chunks: vec![bytes.into()], charge: None }
+        Self { chunks: response_chunks(version, correlation_id, response).map(Bytes::from).collect(), charge: None }
     }
 }
 

@@ -23,6 +23,20 @@ fn a_bad_frame_length_is_rejected_before_the_frame_arrives() {
 }
 
 #[test]
+fn a_large_response_takes_little_more_memory_than_its_size() {
+    for (count, key_bytes) in [(0, 0), (3, 10), (45_000, 200), (300, 32_000)] {
+        let key = "k".repeat(key_bytes);
+        let coordinator = find_coordinator::Coordinator { key: key.as_str().into(), ..Default::default() };
+        let response = find_coordinator::Response { coordinators: vec![coordinator; count], ..Default::default() };
+        let mut whole = Vec::new();
+        append_response(&mut whole, 4, 7, &response);
+        let chunks: Vec<_> = response_chunks(4, 7, &response).collect();
+        assert!(chunks.concat() == whole, "{count} keys");
+        assert!(chunks.iter().map(Vec::capacity).sum::<usize>() < whole.len() * 8 / 7 + (2 << 20), "{count} keys");
+    }
+}
+
+#[test]
 fn an_unsupported_request_keeps_its_correlation_id() {
     for (key, version) in [(18, 5), (0, 2), (200, 0)] {
         let error = DecodeError::Unsupported { api_key: key.into(), version: version.into(), correlation_id: 9 };
