@@ -72,6 +72,22 @@ fn under_a_data_limit_little_is_mapped_beyond_what_is_in_use() {
 }
 
 #[test]
+fn under_a_data_limit_the_starts_of_large_kafka_frames_map_about_what_has_arrived() {
+    let broker = Limited::start(&[]);
+    let start = [&16_000_000_u32.to_be_bytes()[..], &vec![0; 600_000]].concat();
+    let _clients = [(); 30].map(|()| {
+        let mut client = TcpStream::connect(kafka_address(&broker)).expect("Kafka's port");
+        client.write_all(&start).expect("the broker reads");
+        client
+    });
+    let all_read = format!("\nqueen_kafka_buffered_bytes {}\n", 30 * start.len());
+    eventually("all to be read", || {
+        broker.client().get("/metrics/prometheus").text().contains(&all_read).then_some(())
+    });
+    assert!(broker.mapped_mib() < 88 + 2 * 18, "{} MiB", broker.mapped_mib());
+}
+
+#[test]
 #[ignore = "needs PostgreSQL: ./test --all"]
 fn connections_to_postgresql_do_not_keep_the_memory_of_a_large_push() {
     let broker = Limited::start(&[("DATABASE_URL", &Database::new().url), ("QUEEN_LOG_CACHE_BYTES", "1048576")]);

@@ -51,6 +51,11 @@ extern "C" fn fit_to_limit() {
     }
 }
 
+/// Whether the process has that limit. Unused capacity then counts, and a large block grows without being copied.
+pub fn has_data_limit() -> bool {
+    POOLED_BYTES_MAX.load(Relaxed) != usize::MAX
+}
+
 /// For `#[global_allocator]`.
 #[derive(Debug)]
 pub struct Allocator;

@@ -15,7 +15,7 @@ mod allocator;
 
 use std::{convert::Infallible, io, thread, time::Duration};
 
-pub use self::allocator::Allocator;
+pub use self::allocator::{Allocator, has_data_limit};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 

@@ -11,7 +11,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use queen_fabric::budget::{Pool, PoolPermit};
+use queen_fabric::{
+    budget::{Pool, PoolPermit},
+    memory::has_data_limit,
+};
 use queen_wire::kafka::{Api, DecodeError, LENGTH_BYTES, next_frame};
 
 use crate::kafka::{host::Millis, throttle};
@@ -44,7 +47,8 @@ const ADVANCE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// The most that a shard draws from the node's limits at a time.
 const CHUNK_MAX_BYTES: u64 = 1024 * 1024;
 
-/// Moving a buffer of more than this would delay other clients. So it then grows by many times what has arrived.
+/// Moving a buffer of more than this would delay other clients. So it then grows by many times what has arrived,
+/// except under `RLIMIT_DATA`.
 const MOVED_BYTES: usize = 256 * 1024;
 const LARGE_GROWTH: usize = 64;
 
@@ -265,7 +269,7 @@ impl Input {
             let missing = self.partial_end() - self.partial.len();
             let (taken, rest) = bytes.split_at(missing.min(bytes.len()));
             if self.partial.len() + taken.len() > self.partial.capacity() {
-                let growth = if self.partial.len() < MOVED_BYTES { 1 } else { LARGE_GROWTH };
+                let growth = if self.partial.len() < MOVED_BYTES || has_data_limit() { 1 } else { LARGE_GROWTH };
                 self.partial.reserve_exact(missing.min(growth * self.partial.len() + 2 * taken.len()));
             }
             self.partial.extend_from_slice(taken);
