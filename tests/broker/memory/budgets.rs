@@ -1,11 +1,12 @@
 //! The budgets: their sizes under a limit, and what counts against that for requests.
 
-use std::{io::Write, net::TcpStream};
+use std::{io::Write, net::TcpStream, thread};
 
 use queen_testing::short_or_long;
+use queen_wire::kafka::ErrorCode;
 use serde_json::{Deserializer, Value, json};
 
-use super::{KAFKA_ON, Limited, http::chunked, kafka_address, limited_program, noise};
+use super::{KAFKA_ON, Limited, at_once, http::chunked, kafka::join, kafka_address, limited_program, noise};
 use crate::common::{Broker, Connection, Database, Issuer, Response, SECRET, eventually, in_s, request, token};
 
 const PUSH: &str = "/api/v1/push";
@@ -130,18 +131,40 @@ fn a_body_as_large_as_the_budget_is_served() {
     }
 }
 
+/// Makes inserts into a table wait until `queen.gate` is emptied.
+fn close_gate(database: &Database, table: &str) {
+    database.sql(&format!(
+        "CREATE TABLE queen.gate (); INSERT INTO queen.gate DEFAULT VALUES;
+         CREATE FUNCTION wait() RETURNS trigger LANGUAGE plpgsql AS
+         'BEGIN WHILE EXISTS (SELECT FROM queen.gate) LOOP PERFORM pg_sleep(0.01); END LOOP; RETURN NULL; END';
+         CREATE TRIGGER wait BEFORE INSERT ON queen.{table} EXECUTE FUNCTION wait()"
+    ));
+}
+
+#[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
+fn large_joins_do_not_pile_up_while_their_coordinator_waits_for_the_store() {
+    const METADATA_BYTES: usize = 12_000_000;
+    let database = Database::new();
+    let broker = Limited::start(&[("DATABASE_URL", &database.url)]);
+    close_gate(&database, "kafka_group");
+    let codes = thread::scope(|scope| {
+        let clients = scope.spawn(|| at_once(|_| join(&broker, METADATA_BYTES)));
+        broker.wait_for_log("too many others wait for their coordinators");
+        database.sql("DELETE FROM queen.gate");
+        clients.join().expect("responses")
+    });
+    assert!(codes.contains(&ErrorCode::COORDINATOR_NOT_AVAILABLE), "{codes:?}");
+    assert_ne!(join(&broker, METADATA_BYTES), ErrorCode::COORDINATOR_NOT_AVAILABLE);
+}
+
 #[test]
 #[ignore = "needs PostgreSQL: ./test --all"]
 fn a_push_counts_until_it_is_stored() {
     let database = Database::new();
     let broker = Broker::start(&[SMALL_BUDGET[0], SMALL_BUDGET[1], ("DATABASE_URL", &database.url)]);
     assert_eq!(broker.connect().post(PUSH, push_of(1)).status, 201);
-    database.sql(
-        "CREATE TABLE queen.gate (); INSERT INTO queen.gate DEFAULT VALUES;
-         CREATE FUNCTION wait() RETURNS trigger LANGUAGE plpgsql AS
-         'BEGIN WHILE EXISTS (SELECT FROM queen.gate) LOOP PERFORM pg_sleep(0.01); END LOOP; RETURN NULL; END';
-         CREATE TRIGGER wait BEFORE INSERT ON queen.segment EXECUTE FUNCTION wait()",
-    );
+    close_gate(&database, "segment");
     // Its items take more memory than its bytes.
     let items = vec![r#"{"queue":"q","payload":1}"#; 10_000].join(",");
     let mut waiting = broker.connect();

@@ -303,6 +303,16 @@ pub fn produce_compressed(broker: &Limited, bytes: usize) -> Vec<wire::ErrorCode
     })
 }
 
+/// Joins a group with so much metadata, and returns the error code.
+pub fn join(broker: &Limited, bytes: usize) -> wire::ErrorCode {
+    let frame = Shape { names: &["range".into()], inner: 0, text: "", bytes: &vec![0; bytes], producer: ("", -1) }
+        .frame(Api::JoinGroup);
+    let response = call(kafka_address(broker), &frame).expect("a response");
+    let (_, response): (_, wire::join_group::Response<'_>) =
+        decode_response(&response, version(Api::JoinGroup)).expect("valid");
+    response.error_code
+}
+
 /// The producer id that a new transactional id gets.
 fn init_producer(address: std::net::SocketAddr, name: &str) -> i64 {
     use wire::init_producer_id::{Request, Response};

@@ -12,11 +12,15 @@ use queen_kafka::registry::{Duplicate, View};
 use super::{KafkaConfig, departure::Departure, groups::GroupUsage, share_sessions::ShareSessions};
 use crate::net::requests::Turns;
 
+const GROUP_REQUESTS_BYTES_MAX: usize = 64 * 1024 * 1024;
+
 /// The node's state for Kafka's clients.
 #[derive(Debug)]
 pub struct KafkaShared {
     pub(super) connections: Pool,
     pub(super) groups: GroupUsage,
+    /// The bytes of large JoinGroup and SyncGroup requests that no coordinator has taken yet.
+    pub(super) group_requests: Pool,
     /// The bytes of requests, and those of buffers that are made before their frames have arrived.
     pub(super) buffered: Pool,
     pub(super) in_advance: Pool,
@@ -50,6 +54,7 @@ impl KafkaShared {
         Self {
             connections: Pool::new(config.max_connections),
             groups: GroupUsage::default(),
+            group_requests: Pool::new(config.within_limit(GROUP_REQUESTS_BYTES_MAX) as u64),
             buffered: Pool::new(config.max_buffered_bytes),
             in_advance: Pool::new(config.max_buffered_bytes / 4),
             session_partitions: AtomicUsize::new(0),

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use queen_fabric::budget::PoolPermit;
 use queen_kafka::{
     KafkaError,
     group::{
@@ -36,8 +37,9 @@ pub struct Returned {
 
 #[derive(Debug)]
 pub(in crate::kafka) enum GroupRequest {
-    Join(Join),
-    Sync(SyncRequest),
+    /// These two wait without their frames, so a permit counts their bytes.
+    Join(Join, #[expect(dead_code, reason = "only held")] PoolPermit),
+    Sync(SyncRequest, #[expect(dead_code, reason = "only held")] PoolPermit),
     Heartbeat {
         member: MemberRef,
         generation: i32,
@@ -96,7 +98,7 @@ impl GroupRequest {
     /// Who sends it, if the group may have to know of topics for it.
     pub(super) fn sender(&self) -> Option<Sender<'_>> {
         match self {
-            Self::Join(join) => Some(Sender::Join(join)),
+            Self::Join(join, _) => Some(Sender::Join(join)),
             Self::Heartbeat { member, .. } => Some(Sender::Classic(member)),
             Self::ConsumerHeartbeat(heartbeat) => Some(Sender::Consumer(heartbeat)),
             _ => None,
@@ -106,8 +108,8 @@ impl GroupRequest {
     /// The code with which a share group refuses it, if it is only for the other types.
     pub(super) fn refusal_by_share_group(&self) -> Option<ErrorCode> {
         match self {
-            Self::Join(_) => Some(ErrorCode::INCONSISTENT_GROUP_PROTOCOL),
-            Self::Sync(_) | Self::Heartbeat { .. } | Self::Leave(_) => Some(ErrorCode::UNKNOWN_MEMBER_ID),
+            Self::Join(..) => Some(ErrorCode::INCONSISTENT_GROUP_PROTOCOL),
+            Self::Sync(..) | Self::Heartbeat { .. } | Self::Leave(_) => Some(ErrorCode::UNKNOWN_MEMBER_ID),
             Self::CheckFetch { .. } | Self::Commit { .. } | Self::Stage { .. } | Self::DeleteOffsets(_) => {
                 Some(ErrorCode::GROUP_ID_NOT_FOUND)
             }
@@ -121,16 +123,16 @@ impl GroupRequest {
     pub(super) fn answer_without_members(&self) -> Option<GroupResult> {
         const UNKNOWN: ErrorCode = ErrorCode::UNKNOWN_MEMBER_ID;
         match self {
-            Self::Join(join) if !join.member.member_id.is_empty() => Some(Err(UNKNOWN)),
+            Self::Join(join, _) if !join.member.member_id.is_empty() => Some(Err(UNKNOWN)),
             Self::ConsumerHeartbeat(heartbeat) => (!heartbeat.is_join()).then_some(Err(UNKNOWN)),
-            Self::Sync(_)
+            Self::Sync(..)
             | Self::Heartbeat { .. }
             | Self::Commit { generation: 0.., .. }
             | Self::Stage { generation: 0.., .. } => Some(Err(UNKNOWN)),
             Self::Leave(members) => Some(Ok(GroupAnswer::Codes(vec![UNKNOWN; members.len()]))),
             Self::Describe => Some(Ok(GroupAnswer::Description(None))),
             Self::Load | Self::CheckFetch { .. } => Some(Ok(GroupAnswer::Done)),
-            Self::Join(_)
+            Self::Join(..)
             | Self::Commit { .. }
             | Self::Stage { .. }
             | Self::DeleteOffsets(_)

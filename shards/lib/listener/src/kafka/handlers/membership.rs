@@ -1,13 +1,14 @@
 //! JoinGroup, SyncGroup, Heartbeat and LeaveGroup. They go to the group's coordinator as they are.
 
 use bytes::Bytes;
+use queen_fabric::budget::PoolPermit;
 use queen_kafka::group::{Join, MemberRef, Reply as GroupReply, SessionLimit, SyncRequest};
 use queen_runtime::random;
 use queen_wire::kafka::{ErrorCode, heartbeat, join_group, leave_group, sync_group};
 
-use super::{Call, Host, Reply};
+use super::{Call, Host, Reply, UNCHARGED_BYTES};
 use crate::kafka::{
-    groups::{GroupAnswer, GroupRequest},
+    groups::{GroupAnswer, GroupRequest, UNAVAILABLE},
     storage::Storage,
 };
 
@@ -16,6 +17,23 @@ const BATCHED_LEAVE_VERSION: i16 = 3;
 
 pub(super) fn member(member_id: &str, instance_id: Option<&str>) -> MemberRef {
     MemberRef { member_id: member_id.to_owned(), instance_id: instance_id.map(str::to_owned) }
+}
+
+/// Copies the protocols or assignments of a request, unless too many large ones wait for their coordinators.
+fn copy_parts<'p>(
+    call: Call<'_, impl Host>,
+    parts: impl Iterator<Item = (&'p str, &'p [u8])> + Clone,
+) -> Option<(Vec<(String, Bytes)>, PoolPermit)> {
+    let bytes: usize = parts.clone().map(|(name, value)| size_of::<(String, Bytes)>() + name.len() + value.len()).sum();
+    let permit = match bytes {
+        ..=UNCHARGED_BYTES => Some(PoolPermit::default()),
+        _ => PoolPermit::take(&call.kafka.shared().group_requests, bytes as u64),
+    };
+    let Some(permit) = permit else {
+        call.warn("refused a large request of a Kafka group", "too many others wait for their coordinators");
+        return None;
+    };
+    Some((parts.map(|(name, value)| (name.to_owned(), Bytes::copy_from_slice(value))).collect(), permit))
 }
 
 /// Sends a request that may wait for the other members. `refusal` gives the response for an error.
@@ -58,8 +76,10 @@ pub(super) async fn serve_join<'c, H: Host>(
     if H::Storage::CHECKS_RIGHTS {
         call.storage().note_group(&call.credential(), request.group_id);
     }
-    let protocols =
-        request.protocols.iter().map(|protocol| (protocol.name.to_owned(), Bytes::copy_from_slice(protocol.metadata)));
+    let protocols = request.protocols.iter().map(|protocol| (protocol.name, protocol.metadata));
+    let Some((protocols, permit)) = copy_parts(call, protocols) else {
+        return Reply::Now(call.frame(&refusal(UNAVAILABLE)));
+    };
     let join = Join {
         member: member(request.member_id, request.group_instance_id),
         client_id: client_id.unwrap_or_default().to_owned(),
@@ -67,11 +87,11 @@ pub(super) async fn serve_join<'c, H: Host>(
         session_timeout_ms: request.session_timeout_ms,
         rebalance_timeout_ms: request.rebalance_timeout_ms,
         protocol_type: request.protocol_type.to_owned(),
-        protocols: protocols.collect(),
+        protocols,
         version: call.version,
         entropy: u128::from_ne_bytes(random::bytes()),
     };
-    park(call, request.group_id, GroupRequest::Join(join), |code| GroupReply::Join(refusal(code)))
+    park(call, request.group_id, GroupRequest::Join(join, permit), |code| GroupReply::Join(refusal(code)))
 }
 
 /// Names the setting for which the coordinator is going to refuse a join. The response has no room for that.
@@ -94,17 +114,19 @@ fn report_session_timeout(call: Call<'_, impl Host>, request: &join_group::Reque
 }
 
 pub(super) fn serve_sync<'c>(call: Call<'c, impl Host>, request: &sync_group::Request<'_>) -> Reply<'c> {
-    let assignments =
-        request.assignments.iter().map(|given| (given.member_id.to_owned(), Bytes::copy_from_slice(given.assignment)));
+    let refusal = |error_code| sync_group::Response { error_code, ..Default::default() };
+    let assignments = request.assignments.iter().map(|given| (given.member_id, given.assignment));
+    let Some((assignments, permit)) = copy_parts(call, assignments) else {
+        return Reply::Now(call.frame(&refusal(UNAVAILABLE)));
+    };
     let sync = SyncRequest {
         member: member(request.member_id, request.group_instance_id),
         generation: request.generation_id,
         protocol_type: request.protocol_type.map(str::to_owned),
         protocol_name: request.protocol_name.map(str::to_owned),
-        assignments: assignments.collect(),
+        assignments,
     };
-    let refusal = |error_code| GroupReply::Sync(sync_group::Response { error_code, ..Default::default() });
-    park(call, request.group_id, GroupRequest::Sync(sync), refusal)
+    park(call, request.group_id, GroupRequest::Sync(sync, permit), move |code| GroupReply::Sync(refusal(code)))
 }
 
 pub(super) async fn serve_heartbeat(call: Call<'_, impl Host>, request: heartbeat::Request<'_>) -> heartbeat::Response {

@@ -66,11 +66,11 @@ impl<H: Host> Coordinator<'_, H> {
                 );
                 answer(sender, Err(UNAVAILABLE));
             }
-            GroupRequest::Join(join) => {
+            GroupRequest::Join(join, _) => {
                 let token = self.park(sender);
                 self.group.join(token, join, found, now_ms);
             }
-            GroupRequest::Sync(sync) => {
+            GroupRequest::Sync(sync, _) => {
                 let token = self.park(sender);
                 self.group.sync(token, sync, now_ms);
             }
@@ -147,9 +147,11 @@ impl<H: Host> Coordinator<'_, H> {
 /// Whether a request is refused when the groups have used up their memory. A rebalance of the usual size may still end.
 fn needs_memory(request: &GroupRequest) -> bool {
     match request {
-        GroupRequest::Join(_) => true,
+        GroupRequest::Join(..) => true,
         GroupRequest::ConsumerHeartbeat(heartbeat) => heartbeat.is_join(),
-        GroupRequest::Sync(sync) => sync.assignments.iter().map(|(_, bytes)| bytes.len()).sum::<usize>() > USUAL_BYTES,
+        GroupRequest::Sync(sync, _) => {
+            sync.assignments.iter().map(|(_, bytes)| bytes.len()).sum::<usize>() > USUAL_BYTES
+        }
         _ => false,
     }
 }
