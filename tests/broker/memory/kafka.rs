@@ -355,7 +355,7 @@ pub fn try_largest(broker: &Limited, api: Api, wants: &dyn Fn(&str) -> bool) -> 
         }
         println!("{name}, with {} MiB mapped", broker.mapped_mib());
         let frame = make();
-        for error in at_once(|_| call(address, &frame).err()).into_iter().flatten() {
+        if let Some(error) = at_once(|_| call(address, &frame).err()).into_iter().flatten().next() {
             let limit = limit.unwrap_or_else(|| panic!("{name}: {error}"));
             eventually("the limit in the log", || broker.log().contains(limit).then_some(()));
         }
