@@ -2,6 +2,8 @@
 
 use std::{
     collections::{HashMap, HashSet},
+    io::{Read, Write},
+    net::{Shutdown, TcpListener},
     sync::{Arc, Mutex},
     thread,
     time::{Duration, Instant},
@@ -9,6 +11,7 @@ use std::{
 
 use loadgen::{Outcome, cli::Settings, outcome::Findings, run};
 use queen_testing::{Request, serve};
+use rustix::net::{SendFlags, send};
 use serde_json::{Value, json};
 
 const MESSAGES: u64 = 100;
@@ -133,6 +136,33 @@ fn a_push_is_retried_at_another_broker_and_the_gap_is_reported() {
     let outcome = fail_over(DURABLE, "/push", Fault::None);
     assert_eq!((outcome.received, outcome.findings, outcome.tolerated), (MESSAGES, NONE, NONE));
     assert!(outcome.gap.unwrap().length > OUTAGE / 3);
+}
+
+#[test]
+fn a_close_that_arrives_together_with_the_last_bytes_is_noticed() {
+    let cluster = Mutex::new(Cluster { deadly: "nothing", ..Cluster::default() });
+    let healthy = serve(move |request| cluster.lock().unwrap().answer(0, request));
+    let closing = TcpListener::bind("127.0.0.1:0").unwrap();
+    let target = format!("target = '{healthy},{}'", closing.local_addr().unwrap());
+    thread::spawn(move || {
+        for mut stream in closing.incoming().flatten() {
+            let mut request = [0; 4096];
+            while let Ok(bytes @ 1..) = stream.read(&mut request) {
+                if !String::from_utf8_lossy(&request[..bytes]).contains("/pop") {
+                    stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}").unwrap();
+                    continue;
+                }
+                // The kernel holds these bytes back, and sends them in the packet that closes.
+                send(&stream, b"HTTP/1.1 200", SendFlags::MORE).unwrap();
+                stream.shutdown(Shutdown::Write).unwrap();
+                break;
+            }
+        }
+    });
+    let load = "rate = 10\nduration = '1s'\nwarmup = '0s'\narrivals = 'constant'\nconnections = 1";
+    let settings: Settings = toml::from_str(&format!("{DURABLE}\n{load}\n{target}")).unwrap();
+    let outcome = run::start(settings.plan().unwrap()).unwrap().join().unwrap();
+    assert_eq!((outcome.received, outcome.retries.get("timeout")), (10, None));
 }
 
 #[test]

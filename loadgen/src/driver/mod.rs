@@ -96,6 +96,11 @@ pub trait Driver {
         false
     }
 
+    /// Whether the broker has closed the connection in its protocol's own way.
+    fn is_closed(&self) -> bool {
+        false
+    }
+
     /// Appends a push of all messages of a batch to one destination.
     fn push(&mut self, to: Destination<'_>, messages: &Batch, out: &mut Vec<u8>) -> AnswerCount;
 

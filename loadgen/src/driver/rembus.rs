@@ -32,6 +32,7 @@ pub(super) struct Rembus {
     last_id: u64,
     /// Answers to the broker's own commands and pings.
     due: Vec<u8>,
+    is_closed: bool,
 }
 
 impl Rembus {
@@ -39,7 +40,7 @@ impl Rembus {
         let (session, headers) = (Session::default(), headers.to_owned());
         // Brokers take a command with an id that they have seen, from any component, for a loop.
         let last_id = RandomState::new().hash_one(()) >> 1;
-        Self { headers, subscription, session, pings: VecDeque::new(), last_id, due: Vec::new() }
+        Self { headers, subscription, session, pings: VecDeque::new(), last_id, due: Vec::new(), is_closed: false }
     }
 
     fn new_id(&mut self) -> FrameId {
@@ -131,6 +132,10 @@ impl Driver for Rembus {
         AnswerCount::None
     }
 
+    fn is_closed(&self) -> bool {
+        self.is_closed
+    }
+
     fn decode(&mut self, input: &[u8], on: &mut dyn FnMut(Event<'_>)) -> Result<usize, ProtocolError> {
         let (pings, mut outcome, mut pongs) = (&mut self.pings, Ok(()), Vec::new());
         let received = self.session.receive(input, &mut |event| {
@@ -141,7 +146,10 @@ impl Driver for Rembus {
                     pongs.push(payload.to_vec());
                     Ok(())
                 }
-                Incoming::Closed => Err(ProtocolError),
+                Incoming::Closed => {
+                    self.is_closed = true;
+                    Err(ProtocolError)
+                }
             };
             outcome = outcome.and(taken);
         });
@@ -241,5 +249,14 @@ mod tests {
         let mut rembus = Rembus::new("h", Subscription::None);
         rembus.handshake(&mut Vec::new());
         assert_eq!(rembus.decode(b"HTTP/1.1 404 Not Found\r\n\r\n", &mut |_| {}), Err(ProtocolError));
+        assert!(!rembus.is_closed());
+    }
+
+    #[test]
+    fn a_close_frame_is_told_from_an_error() {
+        let mut rembus = Rembus::new("h", Subscription::None);
+        rembus.handshake(&mut Vec::new());
+        assert!(rembus.decode(&[&broker(&[])[..], &[0x88, 0]].concat(), &mut |_| {}).is_err());
+        assert!(rembus.is_closed());
     }
 }

@@ -16,7 +16,7 @@ use std::{
 use queen_runtime::{Notify, monotonic_ns, sleep, timeout};
 
 use super::{
-    core::{Core, Local, socket_number},
+    core::{Core, Input, Local, socket_number},
     denial,
     link::Link,
     role::{Loss, Role},
@@ -87,7 +87,7 @@ impl Connection {
         sockets: Vec<(usize, Socket)>,
     ) -> Self {
         let own = &mut local.core.borrow_mut().slots[slot];
-        own.readable = vec![false; sockets.len()];
+        own.input = vec![Input::Drained; sockets.len()];
         let route =
             |(broker, socket)| Route { broker, pause: PAUSE_MIN, state: State::Opening(Box::pin(ready(Some(socket)))) };
         let routes = sockets.into_iter().map(route).collect();
@@ -150,12 +150,13 @@ impl Connection {
     fn receive(&mut self, link: usize, cx: &mut Context<'_>, core: &mut Core) -> Result<bool, Loss> {
         let route = &mut self.routes[link];
         let open = match &mut route.state {
-            State::Open(open) if core.slots[self.slot].readable[link] => open,
+            State::Open(open) if core.slots[self.slot].input[link] != Input::Drained => open,
             State::Open(_) => return Ok(false),
             State::Opening(socket) => {
                 let Poll::Ready(socket) = socket.as_mut().poll(cx) else { return Ok(false) };
                 let socket = socket.ok_or(Loss::NotConnected)?;
                 self.local.sockets.add(&socket, socket_number(self.slot, link)).map_err(|_| Loss::NotConnected)?;
+                core.slots[self.slot].input[link] = Input::Drained;
                 core.set_now(monotonic_ns());
                 let driver = driver::new(&core.plan, route.broker, &self.client);
                 route.state = State::Open(Link::new(socket, driver, core.now_ns));
@@ -164,7 +165,11 @@ impl Connection {
         };
         let scratch = &mut **self.local.scratch.borrow_mut();
         let Received { bytes, has_more } = open.read(scratch)?;
-        core.slots[self.slot].readable[link] = has_more;
+        if let input @ Input::Readable = &mut core.slots[self.slot].input[link]
+            && !has_more
+        {
+            *input = Input::Drained;
+        }
         if bytes == 0 {
             return Ok(false);
         }

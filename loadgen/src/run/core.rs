@@ -83,8 +83,17 @@ pub(super) struct Slot {
     pub(super) deadline_ns: Option<u64>,
     /// It has timed out.
     pub(super) timed_out: bool,
-    /// For each of its links: the socket has bytes to read, or is closed.
-    pub(super) readable: Vec<bool>,
+    /// For each of its links.
+    pub(super) input: Vec<Input>,
+}
+
+/// What a socket has to read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Input {
+    Drained,
+    Readable,
+    /// The end of the stream follows the last bytes, and no event will tell of it again.
+    Ending,
 }
 
 impl Slot {
@@ -215,9 +224,9 @@ impl Core {
     }
 
     /// Wakes the connection that has the socket with this [`socket_number`].
-    pub(super) fn on_ready(&mut self, number: u64) {
+    pub(super) fn on_ready(&mut self, number: u64, has_ended: bool) {
         let slot = &mut self.slots[(number >> u32::BITS) as usize];
-        slot.readable[number as u32 as usize] = true;
+        slot.input[number as u32 as usize] = if has_ended { Input::Ending } else { Input::Readable };
         slot.notify.notify();
     }
 

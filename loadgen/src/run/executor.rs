@@ -205,7 +205,7 @@ async fn run_timer(local: Rc<Local>, mut timer: PreciseTimer, failed: Rc<Cell<Op
 
 /// Wakes connections whose sockets have become readable or writable.
 async fn watch_sockets(local: Rc<Local>, failed: Rc<Cell<Option<String>>>) {
-    let wake = |number| local.core.borrow_mut().on_ready(number);
+    let wake = |number, has_ended| local.core.borrow_mut().on_ready(number, has_ended);
     let error = loop {
         if let Err(error) = local.sockets.wait(wake).await {
             break error;

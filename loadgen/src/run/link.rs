@@ -47,7 +47,7 @@ impl Link {
             self.driver.decode(&self.input, &mut on_event).map(|taken| drop(self.input.drain(..taken)))
         };
         self.driver.respond(&mut self.out);
-        decoded.map_err(|_| Loss::Garbled)
+        decoded.map_err(|_| if self.driver.is_closed() { Loss::Disconnected } else { Loss::Garbled })
     }
 
     /// Writes as much of `out` as the socket accepts now.

@@ -7,7 +7,7 @@
 //!
 //! Members are read and written without waiting (`MSG_DONTWAIT`). The set reports a member once each time that
 //! something arrives, or that there is room again after there was none. So read until a read is not filled, and write
-//! until a write fails.
+//! until a write fails. A member that has ended is not reported again, so read that one until a read returns nothing.
 
 use std::{
     cell::RefCell,
@@ -60,13 +60,13 @@ impl PollSet {
         Ok(epoll::add(self.epoll.as_fd(), socket, EventData::new_u64(number), flags)?)
     }
 
-    /// Waits until members are ready, and calls `on_ready` with the number of each. It may report a member that is not
-    /// ready, or one that has left.
+    /// Waits until members are ready, and calls `on_ready` with the number of each and whether its input has ended. It may
+    /// report a member that is not ready, or one that has left.
     ///
     /// # Errors
     ///
     /// When `epoll_wait` fails. No reason is known for which it would, once the set exists.
-    pub async fn wait(&self, mut on_ready: impl FnMut(u64)) -> io::Result<()> {
+    pub async fn wait(&self, mut on_ready: impl FnMut(u64, bool)) -> io::Result<()> {
         let mut events = mem::take(&mut *self.events.borrow_mut());
         let at_once = Timespec { tv_sec: 0, tv_nsec: 0 };
         let mut take = |epoll: BorrowedFd<'_>| match epoll::wait(epoll, spare_capacity(&mut events), Some(&at_once))? {
@@ -75,7 +75,8 @@ impl PollSet {
         };
         std::future::poll_fn(|cx| self.epoll.poll_read(cx, EVENTS_MAX, &mut take)).await?;
         for event in events.drain(..) {
-            on_ready(event.data.u64());
+            let flags = event.flags;
+            on_ready(event.data.u64(), flags.intersects(EventFlags::RDHUP | EventFlags::HUP | EventFlags::ERR));
         }
         self.events.replace(events);
         Ok(())
@@ -99,7 +100,7 @@ mod tests {
 
     async fn ready_members(set: &PollSet) -> Vec<u64> {
         let mut numbers = Vec::new();
-        set.wait(|number| numbers.push(number)).await.unwrap();
+        set.wait(|number, _| numbers.push(number)).await.unwrap();
         numbers.sort_unstable();
         numbers
     }
@@ -122,6 +123,21 @@ mod tests {
             }
             let mut read = [0; 8];
             assert_eq!((&pairs[1].0).read(&mut read).unwrap(), 3);
+        });
+    }
+
+    #[test]
+    fn an_end_that_arrives_together_with_bytes_is_reported() {
+        run(async || {
+            let (set, (member, mut peer)) = (PollSet::new().unwrap(), UnixStream::pair().unwrap());
+            set.add(&member, 1).unwrap();
+            let mut ends = Vec::new();
+            peer.write_all(b"x").unwrap();
+            set.wait(|_, has_ended| ends.push(has_ended)).await.unwrap();
+            peer.write_all(b"x").unwrap();
+            peer.shutdown(std::net::Shutdown::Write).unwrap();
+            set.wait(|_, has_ended| ends.push(has_ended)).await.unwrap();
+            assert_eq!(ends, [false, true]);
         });
     }
 
