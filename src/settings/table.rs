@@ -189,8 +189,8 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes",
         1_024..=1_073_741_824,
         http.max_answer_bytes,
-        "The most payload bytes that one HTTP pop or fetch returns; the first message is always returned. The default \
-         shrinks under a memory limit."
+        "The most payload bytes that one HTTP pop returns, or that a fetch returns from each partition. One message \
+         may exceed it. The default shrinks under a memory limit."
     ),
     integer!(
         "QUEEN_HTTP_MIN_READ_RATE",

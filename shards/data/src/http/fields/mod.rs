@@ -722,8 +722,8 @@ pub(crate) const FETCH: &[Field] = &[
             field(
                 "maxBytes",
                 Integer(0),
-                "The maximum number of payload bytes from this partition; 1 MiB by default, and at most 8 MiB. The \
-                 first message may exceed it.",
+                "The maximum number of payload bytes from this partition; 1 MiB by default, and at most 8 MiB. One \
+                 message may exceed it.",
             ),
         ]),
         "The partitions to read, 1 to 1,024.",
@@ -751,8 +751,8 @@ pub(crate) const FETCH: &[Field] = &[
     field(
         "maxBytes",
         Integer(0),
-        "The maximum number of payload bytes in the response; 8 MiB by default, and at most \
-         `QUEEN_HTTP_MAX_ANSWER_BYTES` or 64 MiB, whichever is less. The first message may exceed it.",
+        "The maximum number of payload bytes in the response; 8 MiB by default, and at most 64 MiB or a quarter of \
+         `QUEEN_HTTP_MAX_UNSENT_BYTES`, whichever is less. One message may exceed it.",
     ),
 ];
 
