@@ -359,6 +359,11 @@ def kafka_records_and_groups(api):
     wire.append(batch(Record(b"1", b"key", headers), Record(b"\xff", b"\xff"), Record(None)))
     ok(Group(wire).enter().commit({0: 1}))
     message, *_ = pop(api, TOPIC, query="kafka=plain")
+    # In a topic, a partition with a name has no index.
+    ok(wire.create("regions"))
+    push(api, "regions", partition="eu")
+    api.post("ack", ack_of(*pop(api, "regions")))
+    api.get("resources/queues?view=offsets&group=billing")
     api.post("fetch?kafka=plain", {"entries": [{"queue": TOPIC, "partition": "0", "offset": 0}]})
     for target in (
         f"messages?queue={TOPIC}&kafka=plain", f"messages/{address(message)}?kafka=plain", "consumer-groups",
