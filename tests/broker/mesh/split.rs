@@ -511,12 +511,13 @@ fn check_recovery_from_split(cut: Cut) {
     });
     load.print_progress("the auto-ack queue is empty");
     // The confirmation that the last response before a split has arrived may get lost in the split. Then the owner
-    // requeues the messages of that response.
+    // requeues the messages of that response. That holds for delayed bytes too, because their sender gives up its link
+    // during the split, and a reset may overtake them.
     let is_at_a_cut = |Event { unconfirmed, .. }: &Event| {
         cuts.iter().any(|cut| unconfirmed.start <= cut.end && cut.start < unconfirmed.end)
     };
     assert_once(&load.auto_ack_queue, &pushed, &taken, &BTreeSet::new(), |events| {
-        cut == Cut::Lost && events.len() == 2 && events.iter().any(|event| is_at_a_cut(event))
+        events.len() == 2 && events.iter().any(|event| is_at_a_cut(event))
     });
 
     let PlacedQueue { queue, rooms } = &load.ack_queue;
