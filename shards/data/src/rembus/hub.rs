@@ -256,7 +256,8 @@ impl Rembus {
             LinkEvent::Answered(link) => router.borrow_mut().answered(link, now_ms()),
             LinkEvent::Silent(link, is_silent) => router.borrow_mut().set_silent(link, is_silent, now_ms()),
             LinkEvent::TokenEnded(link) => router.borrow_mut().token_ended(link, now_ms()),
-            LinkEvent::Closed(link) => router.borrow_mut().closed(link, now_ms()),
+            LinkEvent::Closed(link, false) => router.borrow_mut().closed(link, now_ms()),
+            LinkEvent::Closed(link, true) => router.borrow_mut().closed_after_draining(link, now_ms()),
             LinkEvent::Behind(link, true) => hub.backpressure.begin(Bottleneck::Subscriber(link)),
             LinkEvent::Behind(link, false) => self.end_bottleneck(Bottleneck::Subscriber(link)),
             LinkEvent::Pushed { .. } => unreachable!("pushes are reported in slices"),
@@ -349,6 +350,11 @@ impl Rembus {
                     let outcome = if is_allowed { "has used" } else { "was refused" };
                     let user = user_suffix(user.as_deref());
                     tracing::info!(target: AUDIT_TARGET, "rembus: {name}{user} {outcome} the command {command} on {topic}");
+                }
+                // Over the lanes, so that each shard has the last responses before it closes its links.
+                Output::Drained => {
+                    self.is_drained.set(true);
+                    hub.outputs.iter().skip(1).for_each(|relay| relay.add(Output::Drained));
                 }
                 // Stop the way an operator would: by a signal.
                 Output::Shutdown => {

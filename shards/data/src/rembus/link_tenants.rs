@@ -22,7 +22,7 @@ impl LinkTenants {
                 Some(link)
             }
             LinkEvent::Message(link, _) => Some(link),
-            LinkEvent::Closed(link) => {
+            LinkEvent::Closed(link, _) => {
                 self.0.borrow_mut().remove(&link);
                 None
             }

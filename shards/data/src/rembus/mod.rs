@@ -72,9 +72,9 @@ const LIMITED_LOG_TARGET: &str = "queen_data::rembus::log_limit";
 /// The low bits of a link's id, which count the links of a shard. The high bits are the shard's number.
 const LINK_BITS: u32 = 48;
 
-/// How long a stopping broker waits for logins, and how often it looks.
-const LOGIN_MS_MAX: u64 = 1000;
-const LOGIN_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+/// How long a stopping broker waits for logins and for the calls of other brokers, and how often it looks.
+const DRAIN_MS_MAX: u64 = 1000;
+const DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How long a starting shard waits at most until links can be accepted.
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -99,6 +99,8 @@ pub(crate) struct Rembus {
     dropped: [Cell<u64>; DropReason::ALL.len()],
     translations: Translations,
     fan_out: Rc<FanOut>,
+    /// Whether the router has answered the last call of another broker, during a stop.
+    is_drained: Cell<bool>,
 }
 
 impl Rembus {
@@ -111,6 +113,7 @@ impl Rembus {
             dropped: Default::default(),
             translations: Translations::default(),
             fan_out: Rc::default(),
+            is_drained: Cell::new(false),
             shard,
         })
     }
@@ -173,9 +176,12 @@ tracing::warn!(target: LIMITED_LOG_TARGET, "rembus: {left_out} more warnings abo
     }
 
     /// Closes all links. Call it once no new connections are accepted, because components reconnect at once. A
-    /// component whose login fails never retries, so those that are logging in get their response first.
-    pub(crate) async fn end_links(&self) {
-        let until_ms = self.shard.now_ms() + LOGIN_MS_MAX;
+    /// component whose login fails never retries, so those that are logging in get their response first. So do other brokers.
+    pub(crate) async fn end_links(self: &Rc<Self>) {
+        let until_ms = self.shard.now_ms() + DRAIN_MS_MAX;
+        while self.shard.now_ms() < until_ms && !self.drain() {
+            rt::sleep(DRAIN_CHECK_INTERVAL).await;
+        }
         loop {
             let mut is_done = true;
             for outbox in self.links.borrow().values() {
@@ -188,11 +194,20 @@ tracing::warn!(target: LIMITED_LOG_TARGET, "rembus: {left_out} more warnings abo
             if is_done {
                 break;
             }
-            rt::sleep(LOGIN_CHECK_INTERVAL).await;
+            rt::sleep(DRAIN_CHECK_INTERVAL).await;
         }
         if let Some(hub) = &self.hub {
             hub.queues.stop();
         }
+    }
+
+    /// Has the router refuse the calls of other brokers. Returns whether it has answered their open ones.
+    fn drain(self: &Rc<Self>) -> bool {
+        if let Some(hub) = &self.hub {
+            hub.router.borrow_mut().drain();
+            self.apply_outputs();
+        }
+        self.is_drained.get()
     }
 
     /// Handles a batch from another shard, and then answers. That shard sends no other before, which keeps the order.
@@ -295,9 +310,9 @@ tracing::warn!(target: LIMITED_LOG_TARGET, "rembus: {left_out} more warnings abo
         }
     }
 
-    fn remove_link(self: &Rc<Self>, link: LinkId) {
+    fn remove_link(self: &Rc<Self>, link: LinkId, has_peer_drained: bool) {
         self.links.borrow_mut().remove(&link);
-        self.report(LinkEvent::Closed(link));
+        self.report(LinkEvent::Closed(link, has_peer_drained));
     }
 
     /// Applies an output to a link of this shard. The link may have ended meanwhile.
@@ -340,6 +355,7 @@ tracing::warn!(target: LIMITED_LOG_TARGET, "rembus: {left_out} more warnings abo
                 }
             }
             Output::Ping(link) => outbox(link).into_iter().for_each(|outbox| outbox.ping()),
+            Output::Drained => self.is_drained.set(true),
             _ => unreachable!("the router's shard does these"),
         }
     }

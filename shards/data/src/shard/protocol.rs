@@ -132,8 +132,8 @@ pub enum LinkEvent {
     Silent(LinkId, bool),
     /// The token with which it was opened is no longer valid.
     TokenEnded(LinkId),
-    /// It has ended.
-    Closed(LinkId),
+    /// It has ended. If true, a stopping broker has closed it, and has passed on none of its unanswered calls.
+    Closed(LinkId, bool),
     /// Somebody has pushed messages to an ephemeral queue whose name is a wanted topic.
     Pushed {
         /// The tenant.

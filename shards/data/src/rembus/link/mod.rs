@@ -18,7 +18,7 @@ use futures_util::future::LocalBoxFuture;
 use queen_coop as coop;
 use queen_ids::TenantId;
 use queen_listener::net::stream::Stream;
-use queen_rembus::router::{Grant, LinkId, Source};
+use queen_rembus::router::{DRAINED_REASON, Grant, LinkId, Source};
 use queen_runtime as rt;
 use queen_wire::websocket::{self, Fault, Part, Reader};
 
@@ -102,6 +102,7 @@ pub(super) async fn run(
         alive_at_bytes: 0,
         output: Output::new(side != Side::Peer),
         has_peer_closed: false,
+        has_peer_drained: false,
         is_beyond_limit: false,
         pause_end: rt::Deadline::default(),
     };
@@ -110,7 +111,7 @@ pub(super) async fn run(
     let served = poll_fn(|cx| link.poll(cx, stream)).await;
     link.slow_part = None;
     // The router has to learn of the end, whatever caused it.
-    rembus.remove_link(id);
+    rembus.remove_link(id, link.has_peer_drained);
     if served.is_ok() {
         link.close(stream).await;
     }
@@ -132,6 +133,8 @@ struct Link<'a> {
     alive_at_bytes: usize,
     output: Output,
     has_peer_closed: bool,
+    /// Whether it has closed with [`DRAINED_REASON`].
+    has_peer_drained: bool,
     /// Whether the peer has begun a message above the size limit of all brokers.
     is_beyond_limit: bool,
     /// When a frame that waits for a client quota is tried again.
@@ -287,7 +290,8 @@ impl Link<'_> {
                 Some(Part::Pong) => self.rembus.report(LinkEvent::Answered(self.id)),
                 Some(Part::Close(code, reason)) => {
                     let code = code.unwrap_or(websocket::NORMAL);
-                    if self.side != Side::Peer && (code > websocket::GOING_AWAY || !reason.is_empty()) {
+                    self.has_peer_drained = reason == DRAINED_REASON;
+                    if self.side != Side::Peer && (code > websocket::GOING_AWAY || is_warning(reason)) {
                         self.rembus.warn(format_args!("the broker above has closed the link with {code}: {reason}"));
                     }
                     self.has_peer_closed = true;
@@ -327,7 +331,7 @@ impl Link<'_> {
     /// Sends what is left, then the close frame, and ends the connection.
     async fn close(mut self, stream: &mut Stream) {
         self.input = Input::default();
-        if let Some(Close { code, reason }) = self.outbox.close.get().filter(|close| !close.reason.is_empty()) {
+        if let Some(Close { code, reason }) = self.outbox.close.get().filter(|close| is_warning(&close.reason)) {
             let peer = stream
                 .tcp()
                 .peer_addr()
@@ -382,4 +386,9 @@ fn close_for(fault: Fault, needs_proof: bool) -> Close {
         Fault::TooLarge => format!("a message may have {} MiB", MESSAGE_BYTES_MAX >> 20),
     };
     Close::new(fault.close_code(), reason)
+}
+
+/// Whether the reason of a close frame belongs in the log.
+fn is_warning(reason: &str) -> bool {
+    !reason.is_empty() && reason != DRAINED_REASON
 }

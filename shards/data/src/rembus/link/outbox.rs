@@ -10,7 +10,7 @@ use bytes::Bytes;
 use queen_auth::Flow;
 use queen_coop as coop;
 use queen_fabric::budget::PoolPermit;
-use queen_rembus::router::NO_MEMORY;
+use queen_rembus::router::{DRAINED_REASON, NO_MEMORY};
 use queen_runtime::Notify;
 use queen_wire::websocket;
 
@@ -91,6 +91,7 @@ pub(in crate::rembus) struct Outbox {
     /// Whether a ping is to be sent. Several requests result in one ping.
     pub(super) wants_ping: Cell<bool>,
     pub(super) close: OnceCell<Close>,
+    is_aborted: Cell<bool>,
     /// Whether the peer has yet to prove its name.
     pub(in crate::rembus) needs_proof: Cell<bool>,
     /// How many [checks](Outbox::check) ago something has arrived.
@@ -301,6 +302,15 @@ impl Outbox {
     /// Closes the link without sending what waits.
     pub(in crate::rembus) fn abort(&self, close: Close) {
         while self.take().is_some() {}
+        self.is_aborted.set(true);
         self.close(close);
+    }
+
+    /// The code and reason of the close frame, if one is due. If a response is left behind, the peer must not be told
+    /// that its unanswered calls have not run.
+    pub(super) fn close_frame(&self) -> Option<(u16, &str)> {
+        let Close { code, reason } = self.close.get()?;
+        let is_untrue = reason == DRAINED_REASON && (self.is_aborted.get() || !self.is_empty());
+        Some((*code, if is_untrue { "" } else { reason }))
     }
 }

@@ -173,9 +173,9 @@ impl Output {
             let mask = self.next_mask();
             websocket::append(&mut self.buffer, Opcode::Ping, &[], mask);
         }
-        if let Some(close) = outbox.close.get().filter(|_| self.buffer.len() < WRITE_BYTES) {
+        if let Some((code, reason)) = outbox.close_frame().filter(|_| self.buffer.len() < WRITE_BYTES) {
             let mask = self.next_mask();
-            websocket::append_close(&mut self.buffer, close.code, &close.reason, mask);
+            websocket::append_close(&mut self.buffer, code, reason, mask);
             self.has_closed = true;
         }
     }

@@ -14,12 +14,15 @@ use super::{
     rights::Verb,
     tables::{Role, Topic},
 };
-use crate::frame::{self, FrameId, Status};
+use crate::{
+    cbor::Reader,
+    frame::{self, FrameId, Status},
+};
 
 /// A call that is waiting for its response.
 #[derive(Debug)]
 pub(super) struct Call {
-    caller: LinkId,
+    pub(super) caller: LinkId,
     id: FrameId,
     topic: Arc<str>,
     /// The frame, until it is sent. After that it is kept only for a retry at another broker, and only if there is
@@ -34,6 +37,9 @@ pub(super) struct Call {
 
 /// The minimum interval between two sweeps of a peer that has too many calls.
 const SWEEP_INTERVAL_MS: u64 = 100;
+
+/// Between Queen's brokers, the data of [`Status::UNAVAILABLE`] for a call that must not be retried. Others get the topic.
+const MAY_HAVE_RUN: &str = "the call may have run";
 
 impl<H: Host> Router<H> {
     pub(super) fn call(
@@ -69,6 +75,9 @@ impl<H: Host> Router<H> {
         }
         let call =
             Call { caller: link, id, topic: topic.into(), message, reservation: None, is_direct, tried: Vec::new() };
+        if self.is_draining && self.peers[caller].is_broker {
+            return self.fail(&call, Status::UNAVAILABLE);
+        }
         if let Some(target) = target {
             return self.call_directly(call, target);
         }
@@ -101,6 +110,16 @@ impl<H: Host> Router<H> {
     fn fail(&mut self, call: &Call, status: Status) {
         if self.links.contains_key(&call.caller) {
             self.answer_with_text(call.caller, call.id, status, &call.topic);
+        }
+    }
+
+    /// Fails a call that may have reached its exposer.
+    fn fail_in_doubt(&mut self, call: &Call) {
+        // Only Queen's brokers name their store.
+        if self.links.get(&call.caller).is_some_and(|caller| self.peers[caller.peer].store.is_some()) {
+            self.answer_with_text(call.caller, call.id, Status::UNAVAILABLE, MAY_HAVE_RUN);
+        } else {
+            self.fail(call, Status::UNAVAILABLE);
         }
     }
 
@@ -271,10 +290,12 @@ impl<H: Host> Router<H> {
         let mut call = calls.remove(0);
         self.send_next_call(link, id);
         let is_unreachable = [Status::UNKNOWN_METHOD, Status::UNAVAILABLE, Status::ONLY_CALLER].contains(&status);
-        if is_unreachable && self.peers[peer].is_broker && !call.is_direct {
-            // The method has not run, so it is safe to try another exposer.
+        let is_unreachable = is_unreachable && self.peers[peer].is_broker;
+        if is_unreachable && data.is_some_and(|data| Reader::new(data).text() == Ok(MAY_HAVE_RUN)) {
+            self.fail_in_doubt(&call);
+        } else if is_unreachable && !call.is_direct {
             call.tried.push(peer);
-            if call.message.is_some() { self.route(call) } else { self.fail(&call, Status::UNAVAILABLE) }
+            self.retry(call);
         } else if let Some(caller) = self.links.get(&call.caller) {
             match self.check(caller.peer, Verb::Call, &call.topic) {
                 Ok(()) => self.send(call.caller, message.clone()),
@@ -301,14 +322,19 @@ impl<H: Host> Router<H> {
         let mut calls = calls.into_iter();
         if let Some(call) = calls.next() {
             // The first one was sent and may have run, so it is not retried.
-            self.fail(&call, Status::UNAVAILABLE);
+            self.fail_in_doubt(&call);
         }
-        for call in calls {
-            if call.is_direct {
-                self.fail(&call, Status::TARGET_AWAY);
-            } else {
-                self.route(call);
-            }
+        calls.for_each(|call| self.retry(call));
+    }
+
+    /// Tries another exposer for a call whose method has not run.
+    pub(super) fn retry(&mut self, call: Call) {
+        if call.is_direct {
+            self.fail(&call, Status::TARGET_AWAY);
+        } else if call.message.is_some() {
+            self.route(call);
+        } else {
+            self.fail(&call, Status::UNAVAILABLE);
         }
     }
 }

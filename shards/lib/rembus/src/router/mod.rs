@@ -14,6 +14,7 @@ mod persistent;
 mod publications;
 mod queues;
 mod rights;
+mod stop;
 mod tables;
 mod traffic;
 
@@ -47,6 +48,7 @@ pub use self::{
     memory::LARGE_BYTES,
     persistent::StatePart,
     queues::{NoCreation, Sent, Since, StoredPublication, Submission, Subscription},
+    stop::DRAINED_REASON,
     traffic::Traffic,
 };
 use crate::{
@@ -231,6 +233,8 @@ pub enum Output {
         /// The reason if the login has failed.
         outcome: Result<(), &'static str>,
     },
+    /// No other broker waits for a response any more, so the remaining links may be closed. See [`Router::drain`].
+    Drained,
     /// An administrator has asked the broker to stop.
     Shutdown,
     /// An administrator has asked to log all frames, or not to log them any more.
@@ -267,6 +271,8 @@ pub struct Load {
 pub mod close_code {
     /// The peer's login failed, or it no longer answers.
     pub const NORMAL: u16 = 1000;
+    /// The broker is stopping.
+    pub const GOING_AWAY: u16 = 1001;
     /// The peer has sent a message that is no frame.
     pub const NO_FRAME: u16 = 1007;
     /// The token with which the peer has logged in is no longer valid, or its user was removed.
@@ -338,6 +344,8 @@ pub struct Router<H> {
     receivers: Vec<PeerKey>,
     burst: Burst,
     timers: BTreeSet<(u64, Timer)>,
+    /// Whether the calls of other brokers are refused, because this one stops.
+    is_draining: bool,
 }
 
 /// A peer's index in [`Router::peers`].
@@ -468,6 +476,7 @@ impl<H: Host> Router<H> {
             receivers: Vec::new(),
             burst: Burst::default(),
             timers: BTreeSet::new(),
+            is_draining: false,
             host,
             config,
         };

@@ -190,6 +190,14 @@ impl<K: Host> Broker<K> {
         link
     }
 
+    /// The link of another broker.
+    fn neighbour(&mut self, name: &str) -> LinkId {
+        let (link, id) = (self.link(), self.id());
+        self.send(link, frame::identity(id, name, Some(1)));
+        assert_eq!(self.answer(link, id).map(|(status, _)| status), Some(Status::OK), "{name}");
+        link
+    }
+
     fn identify(&mut self, link: LinkId, name: &str) -> Option<Answer> {
         let id = self.id();
         self.send(link, frame::identity(id, name, None));
@@ -604,6 +612,46 @@ fn a_broker_forgets_what_is_no_longer_reachable_through_a_neighbour() {
         assert_eq!(broker.answer(caller, call).map(|(status, _)| status), status);
         broker.router.closed(below, 0);
         broker.received(caller);
+    }
+}
+
+#[test]
+fn a_stopping_broker_answers_the_open_calls_of_its_neighbours_and_refuses_new_ones() {
+    let mut broker = broker();
+    let (neighbour, local, server) = (broker.neighbour("near"), broker.link(), broker.link());
+    broker.expose(server, "add");
+    let open = broker.call(neighbour, "add", None);
+    broker.router.drain();
+    assert_eq!(broker.failed(neighbour, "add", None), Status::UNAVAILABLE);
+    let of_local = broker.call(local, "add", None);
+    assert_eq!(broker.calls(server), [open, of_local]);
+    assert_eq!(broker.close_code(neighbour), None);
+    assert!(!broker.output.contains(&Output::Drained));
+
+    broker.send(server, frame::response(open, Status::OK, &[3]));
+    broker.router.drain();
+    assert_eq!(broker.answer(neighbour, open), Some((Status::OK, vec![3])));
+    assert_eq!(broker.close_code(neighbour), Some(close_code::GOING_AWAY));
+    assert_eq!(broker.output.last(), Some(&Output::Drained), "it does not wait for a component's call");
+}
+
+#[test]
+fn unanswered_calls_take_another_route_only_if_the_closing_broker_has_drained() {
+    for has_drained in [true, false] {
+        let mut broker = broker();
+        let (caller, first, second) = (broker.link(), broker.neighbour("first"), broker.neighbour("second"));
+        broker.expose(first, "add");
+        broker.expose(second, "add");
+        let id = broker.call(caller, "add", None);
+        assert_eq!(broker.calls(first), [id]);
+        if has_drained {
+            broker.router.closed_after_draining(first, 0);
+        } else {
+            broker.router.closed(first, 0);
+        }
+        assert_eq!(broker.calls(second), Vec::from_iter(has_drained.then_some(id)));
+        let status = broker.answer(caller, id).map(|(status, _)| status);
+        assert_eq!(status, (!has_drained).then_some(Status::UNAVAILABLE));
     }
 }
 
