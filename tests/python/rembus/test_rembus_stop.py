@@ -1,12 +1,14 @@
-"""Calls between linked brokers, while one of them or a component stops."""
+"""Calls and publications between linked brokers, while one of them or a component stops."""
 
 import asyncio
+import contextlib
 import signal
 
 import pytest
+import websockets
 from conftest import eventually_awaited
 from rembus_fixtures import start  # noqa: F401
-from rembus_link import CALL, OK, RESPONSE, UNAVAILABLE, Link, new_id, url
+from rembus_link import ACK, ACKED, CALL, OK, PUBLICATION, RESPONSE, UNAVAILABLE, Link, new_id, url
 
 
 @pytest.fixture(params=["far is above", "far is below"])
@@ -81,3 +83,30 @@ async def test_a_call_that_may_have_run_fails_and_does_not_run_again(brokers, en
     assert await caller.receive_kind(RESPONSE) == [RESPONSE, slow, UNAVAILABLE, "work"]
     await caller.send(CALL, later, "work", None, [])
     assert (await second.receive_kind(CALL))[1] == later
+
+
+async def test_a_stopping_broker_passes_on_every_publication_that_it_has_acked(brokers):
+    near, stopping = brokers
+    subscriber = await Link.open(near)
+    await subscriber.command("subscribe", "news")
+    await subscriber.command("reactive", status=True)
+    # A broker that knows a later method knows the subscription too.
+    _exposer = await expose(near, stopping, "later")
+    acked = set()
+
+    async def publish(link):
+        with contextlib.suppress(websockets.ConnectionClosed):
+            while True:
+                await link.send(PUBLICATION | ACKED, new_id(), "news", [1])
+                acked.add((await link.receive_kind(ACK))[1])
+                if len(acked) == 100:
+                    stopping._process.send_signal(signal.SIGTERM)
+
+    # Eight links reach both shards.
+    await asyncio.gather(*[publish(await Link.open(stopping)) for _ in range(8)])
+    assert len(acked) >= 100
+    while acked:
+        publication = await subscriber.receive_kind(PUBLICATION)
+        assert publication, f"{len(acked)} publications are lost"
+        await subscriber.send(ACK, publication[1])
+        acked.discard(publication[1])

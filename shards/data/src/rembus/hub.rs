@@ -353,7 +353,7 @@ impl Rembus {
                 }
                 // Over the lanes, so that each shard has the last responses before it closes its links.
                 Output::Drained => {
-                    self.is_drained.set(true);
+                    self.apply_to_local_link(Output::Drained, false);
                     hub.outputs.iter().skip(1).for_each(|relay| relay.add(Output::Drained));
                 }
                 // Stop the way an operator would: by a signal.

@@ -72,9 +72,10 @@ const LIMITED_LOG_TARGET: &str = "queen_data::rembus::log_limit";
 /// The low bits of a link's id, which count the links of a shard. The high bits are the shard's number.
 const LINK_BITS: u32 = 48;
 
-/// How long a stopping broker waits for logins and for the calls of other brokers, and how often it looks.
-const DRAIN_MS_MAX: u64 = 1000;
-const DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+/// How long a stopping broker waits for the calls of other brokers and for logins, and how often it looks.
+const CALLS_MS_MAX: u64 = 1000;
+const LOGIN_MS_MAX: u64 = 1000;
+const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How long a starting shard waits at most until links can be accepted.
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -99,7 +100,7 @@ pub(crate) struct Rembus {
     dropped: [Cell<u64>; DropReason::ALL.len()],
     translations: Translations,
     fan_out: Rc<FanOut>,
-    /// Whether the router has answered the last call of another broker, during a stop.
+    /// Whether the router is done with the calls of other brokers, during a stop.
     is_drained: Cell<bool>,
 }
 
@@ -175,39 +176,39 @@ tracing::warn!(target: LIMITED_LOG_TARGET, "rembus: {left_out} more warnings abo
         poll_fn(|cx| self.poll_room(cx)).await;
     }
 
-    /// Closes all links. Call it once no new connections are accepted, because components reconnect at once. A
-    /// component whose login fails never retries, so those that are logging in get their response first. So do other brokers.
+    /// Closes all links, once the calls of other brokers are answered. Call it once no new connections are accepted,
+    /// because components reconnect at once.
     pub(crate) async fn end_links(self: &Rc<Self>) {
-        let until_ms = self.shard.now_ms() + DRAIN_MS_MAX;
-        while self.shard.now_ms() < until_ms && !self.drain() {
-            rt::sleep(DRAIN_CHECK_INTERVAL).await;
+        let gives_up_ms = self.shard.now_ms() + CALLS_MS_MAX.min(self.shard.node.config.shutdown_grace_ms / 4);
+        // The other shards wait for the router's word, unless its shard is stalled.
+        while !self.drain(self.shard.now_ms() >= gives_up_ms) && self.shard.now_ms() < gives_up_ms + CALLS_MS_MAX {
+            rt::sleep(STOP_CHECK_INTERVAL).await;
         }
-        loop {
-            let mut is_done = true;
-            for outbox in self.links.borrow().values() {
-                if outbox.is_logging_in() && self.shard.now_ms() < until_ms {
-                    is_done = false;
-                } else {
-                    outbox.close(Close::GOING_AWAY);
-                }
-            }
-            if is_done {
-                break;
-            }
-            rt::sleep(DRAIN_CHECK_INTERVAL).await;
+        let until_ms = self.shard.now_ms() + LOGIN_MS_MAX;
+        while !self.close_links_except_logins() && self.shard.now_ms() < until_ms {
+            rt::sleep(STOP_CHECK_INTERVAL).await;
         }
+        self.links.borrow().values().for_each(|outbox| outbox.close(Close::GOING_AWAY));
         if let Some(hub) = &self.hub {
             hub.queues.stop();
         }
     }
 
-    /// Has the router refuse the calls of other brokers. Returns whether it has answered their open ones.
-    fn drain(self: &Rc<Self>) -> bool {
+    /// Has the router refuse the calls of other brokers. Returns whether it is done with their open ones.
+    fn drain(self: &Rc<Self>, gives_up: bool) -> bool {
         if let Some(hub) = &self.hub {
-            hub.router.borrow_mut().drain();
+            hub.router.borrow_mut().drain(gives_up);
             self.apply_outputs();
         }
         self.is_drained.get()
+    }
+
+    /// Closes the links that are not logging in, and returns whether those are all. A component whose login fails never
+    /// retries, so it gets its response first.
+    fn close_links_except_logins(&self) -> bool {
+        let links = self.links.borrow();
+        links.values().filter(|outbox| !outbox.is_logging_in()).for_each(|outbox| outbox.close(Close::GOING_AWAY));
+        !links.values().any(|outbox| outbox.is_logging_in())
     }
 
     /// Handles a batch from another shard, and then answers. That shard sends no other before, which keeps the order.
@@ -355,7 +356,10 @@ tracing::warn!(target: LIMITED_LOG_TARGET, "rembus: {left_out} more warnings abo
                 }
             }
             Output::Ping(link) => outbox(link).into_iter().for_each(|outbox| outbox.ping()),
-            Output::Drained => self.is_drained.set(true),
+            Output::Drained => {
+                self.is_drained.set(true);
+                self.close_links_except_logins();
+            }
             _ => unreachable!("the router's shard does these"),
         }
     }

@@ -233,7 +233,7 @@ pub enum Output {
         /// The reason if the login has failed.
         outcome: Result<(), &'static str>,
     },
-    /// No other broker waits for a response any more, so the remaining links may be closed. See [`Router::drain`].
+    /// Close the remaining links before any later output reaches them: what they send from now on gets to no other broker.
     Drained,
     /// An administrator has asked the broker to stop.
     Shutdown,

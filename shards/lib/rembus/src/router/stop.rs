@@ -9,15 +9,20 @@ use super::{Host, LinkId, Output, Router, close_code};
 pub const DRAINED_REASON: &str = "stopping, and unanswered calls have not run";
 
 impl<H: Host> Router<H> {
-    /// Refuses the calls of other brokers from now on. Call it until it has put out [`Output::Drained`].
-    pub fn drain(&mut self) {
+    /// Refuses the calls of other brokers from now on. Call it until it has put out [`Output::Drained`], which it does at
+    /// once if it `gives_up` on their open calls.
+    pub fn drain(&mut self, gives_up: bool) {
         self.is_draining = true;
-        let links: Vec<_> = self.brokers.iter().filter_map(|&broker| self.peers[broker].link).collect();
-        if !links.is_empty() && self.has_calls_of_brokers() {
+        if !self.has_calls_of_brokers() {
+            // The links are removed when their end is reported. Components are gone by then, and get no errors.
+            let links = self.brokers.iter().filter_map(|&broker| self.peers[broker].link);
+            self.output.extend(links.map(|link| Output::Close {
+                link,
+                code: close_code::GOING_AWAY,
+                reason: DRAINED_REASON,
+            }));
+        } else if !gives_up {
             return;
-        }
-        for link in links {
-            self.close(link, close_code::GOING_AWAY, DRAINED_REASON);
         }
         self.output.push(Output::Drained);
     }

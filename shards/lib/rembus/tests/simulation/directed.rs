@@ -621,7 +621,7 @@ fn a_stopping_broker_answers_the_open_calls_of_its_neighbours_and_refuses_new_on
     let (neighbour, local, server) = (broker.neighbour("near"), broker.link(), broker.link());
     broker.expose(server, "add");
     let open = broker.call(neighbour, "add", None);
-    broker.router.drain();
+    broker.router.drain(false);
     assert_eq!(broker.failed(neighbour, "add", None), Status::UNAVAILABLE);
     let of_local = broker.call(local, "add", None);
     assert_eq!(broker.calls(server), [open, of_local]);
@@ -629,10 +629,21 @@ fn a_stopping_broker_answers_the_open_calls_of_its_neighbours_and_refuses_new_on
     assert!(!broker.output.contains(&Output::Drained));
 
     broker.send(server, frame::response(open, Status::OK, &[3]));
-    broker.router.drain();
+    broker.router.drain(false);
     assert_eq!(broker.answer(neighbour, open), Some((Status::OK, vec![3])));
     assert_eq!(broker.close_code(neighbour), Some(close_code::GOING_AWAY));
     assert_eq!(broker.output.last(), Some(&Output::Drained), "it does not wait for a component's call");
+}
+
+#[test]
+fn a_broker_that_gives_up_on_a_call_does_not_claim_to_have_drained() {
+    let mut broker = broker();
+    let (neighbour, server) = (broker.neighbour("near"), broker.link());
+    broker.expose(server, "add");
+    broker.call(neighbour, "add", None);
+    broker.router.drain(true);
+    assert_eq!(broker.close_code(neighbour), None);
+    assert_eq!(broker.output.last(), Some(&Output::Drained));
 }
 
 #[test]
