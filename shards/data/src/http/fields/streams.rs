@@ -13,7 +13,11 @@ const GROUP: Field = field("consumer_group", Text, "The consumer group; `streams
 pub(crate) const STREAM_QUERY: &[Field] = &[
     required("name", Text, "The query's name, of up to 512 bytes. Runners with one name share their state."),
     required("source_queue", Text, "The queue that it consumes."),
-    field("sink_queue", Text, "The queue that it pushes to."),
+    field(
+        "sink_queue",
+        Text,
+        "A queue that the caller must be allowed to write to. It is not stored: each cycle names its own queues.",
+    ),
     required("config_hash", Text, "Identifies its operators. Changing it needs `reset`."),
     field("reset", Boolean, "True deletes the query's state. Its consumer group stays where it is."),
 ];
