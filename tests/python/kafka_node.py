@@ -20,7 +20,7 @@ from perf.lib.apache_kafka import ApacheKafka
 
 # The number of partitions of the topic that the fixture `wire` creates.
 WIDTH = 3
-MEMORY_MAX_MIB = 256
+MEMORY_MAX_MIB = 224
 SASL = {"QUEEN_KAFKA_SASL": "plain", "JWT_ENABLED": "true", "JWT_SECRET": SECRET, "QUEEN_TENANCY_HEADER": "true"}
 OPERATOR = token(role="admin")
 # A broker and a facade both read these.

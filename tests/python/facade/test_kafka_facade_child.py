@@ -285,7 +285,7 @@ def test_an_endless_line_takes_no_memory(start_script, tmp_path):
     node = start_script(rf"/usr/bin/head -c 200000000 /dev/zero | /usr/bin/tr '\0' x; echo 1 > written; {STAY}")
     number_in(tmp_path / "written")
     assert forwarded(node) == ["x" * 4096]
-    assert peak_memory_mib(process_status(node.child_pid())["PPid"]) < 150
+    assert peak_memory_mib(process_status(node.child_pid())["PPid"]) < 120
 
 
 # Its end.

@@ -241,7 +241,7 @@ def test_many_large_requests_at_once_stay_within_the_memory_limit(launch):
 
     with ThreadPoolExecutor(24) as clients:
         assert all(clients.map(produce_and_fetch, range(24)))
-    assert process.poll() is None and peak_memory_mib(process.pid) < 200
+    assert process.poll() is None and peak_memory_mib(process.pid) < 170
 
 
 @pytest.mark.full

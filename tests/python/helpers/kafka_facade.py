@@ -43,7 +43,12 @@ def is_listening(port):
 
 
 def peak_memory_mib(pid):
-    return int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[1]) // 1024
+    """Without the program's code, of which 30 to 85 MiB are resident, depending on the build and the page cache."""
+    process = Path(f"/proc/{pid}")
+    program = re.escape(str((process / "exe").readlink()))
+    code_kib = re.findall(rf" r-.p .* {program}\n(?:.*\n)*?Rss:\s*(\d+)", (process / "smaps").read_text())
+    peak_kib = re.search(r"VmHWM:\s*(\d+)", (process / "status").read_text())[1]
+    return (int(peak_kib) - sum(map(int, code_kib))) // 1024
 
 
 @contextlib.contextmanager

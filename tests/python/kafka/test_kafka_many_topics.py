@@ -128,7 +128,7 @@ def cursor(topic):
 def test_the_list_of_all_topics_ends_where_a_frame_is_full(node):
     assert create_all(node.connect(), names(40), 100_000) == [0] * 40
     assert len(widths_in_the_list(node.connect())) == 100_000_000 // (26 * 100_000)
-    assert node.peak_memory_mib() < 256
+    assert node.peak_memory_mib() < 224
 
 
 def assigned(*partitions, indexes=None):
