@@ -1,6 +1,7 @@
 """A Rembus link that is driven by hand, frame by frame."""
 
 import asyncio
+import contextlib
 import os
 import time
 
@@ -118,3 +119,10 @@ class Link:
             return True
         except websockets.ConnectionClosed:
             return False
+
+
+async def has_route(broker, method):
+    """Whether a broker tells a new component of a method."""
+    link = await Link.open(broker)
+    with contextlib.closing(link.socket.transport):
+        return method in (await link.identify(new_id().hex()))[3][0]

@@ -1,7 +1,6 @@
 """The other brokers go on beside one that hangs."""
 
 import concurrent.futures
-import contextlib
 import signal
 import time
 
@@ -9,7 +8,7 @@ import pytest
 from conftest import eventually, eventually_async, eventually_awaited, free_ports
 from mesh_nodes import call
 from rembus_fixtures import start  # noqa: F401
-from rembus_link import CALL, OK, RESPONSE, UNAVAILABLE, Link, new_id, url
+from rembus_link import CALL, OK, RESPONSE, UNAVAILABLE, Link, has_route, new_id, url
 
 pytestmark = pytest.mark.early
 
@@ -44,18 +43,12 @@ def test_a_waiting_pop_moves_when_the_membership_of_its_owner_expires(start, tim
         assert time.monotonic() - started < 4.5 * time_factor
 
 
-async def has_route(broker):
-    link = await Link.open(broker)
-    with contextlib.closing(link.socket.transport):
-        return "work" in (await link.identify(new_id().hex()))[3][0]
-
-
 async def test_rembus_calls_avoid_it_until_it_answers_again(start, time_factor):  # noqa: F811
     near = start(QUEEN_REMBUS_NAME="near")
     hung, other = (start(QUEEN_REMBUS_NAME=name, QUEEN_REMBUS_LINKS=url(near)) for name in ("hung", "other"))
     caller, first, second = await Link.open(near), await Link.open(hung), await Link.open(other)
     await first.command("expose", "work")
-    await eventually_awaited("the first route", lambda: has_route(other))
+    await eventually_awaited("the first route", lambda: has_route(other, "work"))
     await second.command("expose", "work")
 
     async def is_served_by(exposer):
@@ -91,11 +84,11 @@ async def test_a_rembus_link_moves_to_its_next_address_and_stays_there(start, ti
     below = start(QUEEN_REMBUS_NAME="below", QUEEN_REMBUS_LINKS=f"{url(hung)},{url(spare)}")
     exposer = await Link.open(below)
     await exposer.command("expose", "work")
-    await eventually_awaited("the route", lambda: has_route(hung))
+    await eventually_awaited("the route", lambda: has_route(hung, "work"))
     await eventually_async("the login", lambda: count_logged(below, "joined the broker above"))
     hung._process.send_signal(signal.SIGSTOP)
     started = time.monotonic()
-    await eventually_awaited("the new route", lambda: has_route(spare))
+    await eventually_awaited("the new route", lambda: has_route(spare, "work"))
     assert time.monotonic() - started < 5 * time_factor
     losses = await eventually_async("the log", lambda: count_logged(below, "lost the link"))
     # The first address is tried every 3 s.

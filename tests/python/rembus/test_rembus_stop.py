@@ -8,7 +8,7 @@ import pytest
 import websockets
 from conftest import eventually_awaited
 from rembus_fixtures import start  # noqa: F401
-from rembus_link import ACK, ACKED, CALL, OK, PUBLICATION, RESPONSE, UNAVAILABLE, Link, new_id, url
+from rembus_link import ACK, ACKED, CALL, OK, PUBLICATION, RESPONSE, UNAVAILABLE, Link, has_route, new_id, url
 
 
 @pytest.fixture(params=["far is above", "far is below"])
@@ -24,14 +24,7 @@ async def expose(broker, near, name):
     link = await Link.open(broker)
     await link.command("expose", "work")
     await link.command("expose", name)
-
-    async def has_route():
-        probe = await Link.open(near)
-        topics = (await probe.identify(new_id().hex()))[3][0]
-        await probe.socket.close()
-        return name in topics
-
-    await eventually_awaited("the route", has_route)
+    await eventually_awaited("the route", lambda: has_route(near, name))
     return link
 
 

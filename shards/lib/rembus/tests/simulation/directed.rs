@@ -603,9 +603,7 @@ fn a_broker_forgets_what_is_no_longer_reachable_through_a_neighbour() {
     let mut broker = broker();
     let caller = broker.link();
     for (exposers, status) in [(&b"\x81\x63add"[..], None), (b"\x80", Some(Status::UNKNOWN_METHOD))] {
-        let below = broker.link();
-        let id = broker.id();
-        broker.send(below, frame::identity(id, "below", Some(1)));
+        let below = broker.neighbour("below");
         let members = [("exposers", exposers), ("subscribers", b"\x80"), ("complete", &[0xf5])];
         assert_eq!(broker.command(below, "setup", "__config__", &members).0, Status::OK);
         let call = broker.call(caller, "add", None);
