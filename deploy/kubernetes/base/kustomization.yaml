@@ -10,4 +10,4 @@ images:
   # Name the registry to which you have pushed the image.
   - name: queen-mq
     newName: registry.invalid/queen-mq
-    newTag: 0.4.0
+    newTag: 0.5.0

@@ -163,7 +163,7 @@ def test_the_tar_file_becomes_a_service_by_the_commands_of_the_manual(root):
     page = (ROOT / "docs/operate/deploy.md").read_text()
     commands = page.split("### From the tar file")[1].split("```bash\n")[1].split("```")[0]
     with booted(root) as machine:
-        machine.run(commands.replace("sudo ", "").replace("queen-0.4.0-linux-x86_64.tar.gz", "/queen.tar.gz"))
+        machine.run(commands.replace("sudo ", "").replace("queen-0.5.0-linux-x86_64.tar.gz", "/queen.tar.gz"))
         assert listeners(machine) == {"127.0.0.1:6632"}
         push(machine, "one")
         assert machine.run("stat --format=%a /etc/queen/queen.env") == "600"

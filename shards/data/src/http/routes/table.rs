@@ -631,7 +631,7 @@ routes! {
     /// token.
     Health "health" Node Read ["/health"],
         => health(call, out), role Open, audit No, quota No, rights [], errors [503] NOT_HEALTHY,
-        answer Json(&node::HEALTH), 200 r#"{"status":"healthy","database":"connected","engine":"thread-per-core","version":"0.4.0"}"#;
+        answer Json(&node::HEALTH), 200 r#"{"status":"healthy","database":"connected","engine":"thread-per-core","version":"0.5.0"}"#;
     /// Shows connections, memory, queues and the cluster at a glance.
     Status "status" Node Read ["/status"],
         => report(call), role Read, audit No, quota No, rights [],
