@@ -1,4 +1,4 @@
-//! Bounded runs of the fuzz targets: seeds, changed by a generator that is the same in every run.
+//! Bounded runs of the fuzz targets: seeds, changed by a seeded generator.
 
 use std::{
     env, fs,
@@ -6,7 +6,7 @@ use std::{
     sync::atomic::{AtomicUsize, Ordering},
 };
 
-use queen_testing::{Random, short_or_long};
+use queen_testing::Random;
 
 /// One of the seeds with up to six changes: changed bytes, inserted words of the format, and copied pieces of itself
 /// and of other seeds.
@@ -38,7 +38,7 @@ fn mutated(random: &mut Random, seeds: &[&[u8]], words: &[&[u8]]) -> Vec<u8> {
 }
 
 fn run(target: fn(&[u8]), seeds: &[&[u8]], words: &[&[u8]]) {
-    run_cases(short_or_long(2_000, 100_000), target, seeds, words);
+    run_cases(2_000, target, seeds, words);
 }
 
 /// Writes a seed into the directory `QUEEN_FUZZ_SEEDS`, from which `./test --full fuzz` starts libFuzzer.
@@ -54,7 +54,7 @@ fn run_cases(cases: u64, target: fn(&[u8]), seeds: &[&[u8]], words: &[&[u8]]) {
         target(seed);
         export(seed);
     }
-    for seed in 0..cases {
+    for seed in queen_testing::seeds(cases) {
         let bytes = mutated(&mut Random::new(seed), seeds, words);
         let outcome = std::panic::catch_unwind(|| target(&bytes));
         assert!(outcome.is_ok(), "seed {seed}: {:?}", String::from_utf8_lossy(&bytes));
@@ -217,12 +217,7 @@ fn only_what_was_sealed_opens_and_it_opens_as_it_was() {
     let trailer = b"\x99\x2a\x19\x54sixteen of salt.counter.sixteen of a tag";
     let (body, bytes) = ([b"\x01\x80\x03abc", &trailer[..]].concat(), [b"\xff\xffabc", &trailer[..]].concat());
     let seeds: &[&[u8]] = &[&body, &bytes, b"\x01\x00\x05\x00\x03abc", &[b'a'; 64]];
-    run_cases(
-        short_or_long(1_000, 10_000),
-        queen_fuzz::sealed,
-        seeds,
-        &[b"\0\0\0\0", b"\x80", b"\x81", b"\xc0", b"\xff\xff", b" "],
-    );
+    run_cases(1_000, queen_fuzz::sealed, seeds, &[b"\0\0\0\0", b"\x80", b"\x81", b"\xc0", b"\xff\xff", b" "]);
 }
 
 #[test]
@@ -861,7 +856,7 @@ fn kafka_batches_survive_a_round_trip_and_a_scan_agrees_with_their_reader() {
 #[test]
 fn a_recorded_host_is_written_as_it_is_read_and_none_of_its_text_gets_into_a_command() {
     run_cases(
-        short_or_long(200, 2_000),
+        200,
         queen_fuzz::recording,
         &[
             include_bytes!("../../shards/lib/doctor/hosts/laptop.txt"),

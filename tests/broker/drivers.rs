@@ -86,7 +86,7 @@ fn the_log_and_the_status_name_the_runtime() {
 }
 
 #[test]
-#[ignore = "for the build on glommio: ./test --full glommio"]
+#[ignore = "for the build on glommio: ./test --full"]
 fn on_glommio_the_broker_does_not_start_without_io_uring_and_says_why() {
     for (how, io, cause) in [
         (&[][..], "auto", "io_uring_"),

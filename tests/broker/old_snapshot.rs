@@ -44,13 +44,13 @@ fn count(client: &mut Connection) {
 
 /// A read must not visit all versions of a cursor that the snapshot keeps.
 #[test]
-#[ignore = "slow: ./test --full faults"]
+#[ignore = "slow: ./test --full"]
 fn the_cost_per_message_does_not_grow_beside_an_old_snapshot() {
     compare_costs("segment", cycle);
 }
 
 #[test]
-#[ignore = "slow: ./test --full faults"]
+#[ignore = "slow: ./test --full"]
 fn the_cost_of_a_counter_does_not_grow_beside_an_old_snapshot() {
     compare_costs("key_value", count);
 }

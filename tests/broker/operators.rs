@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::common::{Broker, Connection, Response, eventually, payloads, request, unique};
-use queen_testing::short_or_long;
+use queen_testing::rounds;
 use serde_json::{Value, json};
 
 const SWITCH: &str = "/api/v1/system/ephemeral";
@@ -256,14 +256,11 @@ fn a_rejected_declaration_is_not_stored() {
     assert_eq!(listing["count"], 1, "{listing}");
 }
 
-/// The result depends on the order of events, so the check is repeated `QUEEN_TEST_ROUNDS` times, each time with
-/// another tenant.
+/// The result depends on the order of events, so the check is repeated, each time with another tenant.
 #[test]
 fn a_new_limit_counts_existing_messages() {
-    let rounds =
-        std::env::var("QUEEN_TEST_ROUNDS").map_or(short_or_long(2, 20), |rounds| rounds.parse().expect("a number"));
     let broker = Broker::start(&[TENANCY]);
-    for round in 0..rounds {
+    for round in rounds(2) {
         check_new_limit(&broker, &format!("6f2c1f0a-3a5e-4a8c-9d2e-{round:012x}"));
     }
 }
@@ -416,7 +413,7 @@ fn a_change_holds_on_every_connection_as_soon_as_it_is_answered() {
     let durable = json!({ "items": [{ "queue": "q", "payload": 1 }] }).to_string();
     let grant = format!("/api/v1/system/ephemeral/quota/{ONE}");
     let (maintenance, on, off) = ("/api/v1/system/maintenance", r#"{"enabled":true}"#, r#"{"enabled":false}"#);
-    for round in 0..short_or_long(3, 25) {
+    for round in rounds(3) {
         for (method, target, body, is_durable, status) in [
             ("PUT", &*grant, r#"{"maxBytes":100000000}"#, false, 201),
             ("POST", SWITCH, off, false, 503),

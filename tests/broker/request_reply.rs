@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::common::{self, Broker, Connection, Random, Response, eventually, request, unique};
-use queen_testing::short_or_long;
+use queen_testing::{share, short_or_long};
 use serde_json::{Value, json};
 
 const REQUEST: &str = "/api/v1/ephemeral/request";
@@ -472,7 +472,7 @@ const REQUESTS_MIN: u64 = 8;
 #[test]
 fn clients_that_disconnect_at_any_step_do_not_block_others() {
     let broker = Broker::start(&[("QUEEN_EPHEMERAL_LEASE_S", "1"), ("QUEEN_EPHEMERAL_RETRY_LIMIT", "1000")]);
-    let end = Instant::now() + Duration::from_secs(short_or_long(0, 10));
+    let end = Instant::now() + share();
     let stop = AtomicBool::new(false);
     let (replies, deaths) = (AtomicU64::new(0), AtomicU64::new(0));
     std::thread::scope(|scope| {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::common::{Broker, Connection, unique};
-use queen_testing::short_or_long;
+use queen_testing::share;
 use serde_json::json;
 
 const PAIRS: u64 = 64;
@@ -26,7 +26,7 @@ fn no_round_trip_waits_for_a_timeout() {
     let broker = Broker::start(&[]);
     let replies = AtomicU64::new(0);
     let shared = unique("requests");
-    let deadline = Instant::now() + Duration::from_secs(short_or_long(0, 30));
+    let deadline = Instant::now() + share();
 
     let round_trips: u64 = std::thread::scope(|scope| {
         let mut requesters = Vec::new();

@@ -28,7 +28,7 @@ from queen import Queen
 
 pytest_plugins = ["kafka_wire", "kafka_facade", "kafka_node", "kafka_groups", "kafka_consumers", "kafka_cluster"]
 pytest_plugins += ["kafka_group_servers", "kafka_applications", "kafka_members", "kafka_modes", "storage_site"]
-pytest_plugins += ["dashboard", "job_site", "message_leases", "kafka_shares"]
+pytest_plugins += ["dashboard", "job_site", "message_leases", "kafka_shares", "budget"]
 pytest.register_assert_rewrite(
     "backups", "encrypted_queues", "kafka_compaction", "kafka_epochs", "outages", "spool_node", "tier_checks", "tier_direct",
 )

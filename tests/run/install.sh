@@ -107,3 +107,29 @@ shorten_path() {
     if [[ -x $psql ]]; then ln -sf "$psql" "$links/psql"; fi
     PATH="$links:$TARGET/python/bin:$PATH"
 }
+
+need_engine() {
+    [[ -x $QUEEN_ENGINE ]] ||
+        CARGO_PROFILE_DEV_DEBUG=false cargo install --quiet --debug --root "${QUEEN_ENGINE%/bin/*}" --version 1.3.0 queen-engine
+}
+
+# Builds the broker of each release from its commit, once. They share a directory, and so the build of their dependencies.
+need_releases() {
+    local release commit directory flags build="$TARGET/older/build"
+    for release in "${RELEASES[@]}"; do
+        commit=${release%:*} directory="$TARGET/older/${release%:*}" flags=(-p queen --locked --target-dir "$build")
+        [[ -x $directory/queen ]] && continue
+        git cat-file -e "$commit^{commit}" 2>/dev/null ||
+            fail "this copy has no commit $commit, which an older broker is built from; in a shallow clone: git fetch --unshallow"
+        say "building the broker of $commit"
+        rm -rf "$directory"
+        mkdir -p "$directory/source"
+        # With the files' own times, Cargo would take the crates of the release before for these.
+        git archive "$commit" | tar --extract --touch -C "$directory/source"
+        if grep -q '^tier = ' "$directory/source/Cargo.toml"; then flags+=(--features tier); fi
+        CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 cargo build --manifest-path "$directory/source/Cargo.toml" "${flags[@]}"
+        mv "$build/debug/queen" "$directory/queen"
+        rm -rf "$directory/source"
+    done
+    rm -rf "$build"
+}

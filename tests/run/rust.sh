@@ -31,11 +31,13 @@ list_tests() {
     "$@" --list --format terse | sed -n 's/: test$//p'
 }
 
-# list_ignored COMMAND...: a line for each ignored test of a program, with its name and its reason. Only a run prints those.
-list_ignored() {
+# list_with_reasons PROGRAM: a line for each test, with its name and, if it is ignored, the reason. Only a run prints those.
+list_with_reasons() {
     local names
-    mapfile -t names < <(list_tests "$@" --ignored)
-    ((${#names[@]} == 0)) || "$@" --exact "${names[@]}" | sed -En 's/^test ([^ ]*) .*\.\.\. ignored,? ?/\1 /p'
+    mapfile -t names < <(list_tests "$1" --ignored)
+    list_tests "$1" | grep -vFx -f <(printf '%s\n' "${names[@]}") || true
+    ((${#names[@]} == 0)) || "$1" --exact "${names[@]}" |
+        sed -En 's/ignored$/ignored, without a reason/; s/^test ([^ ]*) .*\.\.\. ignored, /\1 /p'
 }
 
 # rust_jobs TIER: starts a job for each program that has wanted tests of this tier.
@@ -43,22 +45,14 @@ rust_jobs() {
     local tier=$1 entry source package program program_tier
     for entry in "${programs[@]}"; do
         IFS=$'\t' read -r source package program program_tier <<<"$entry"
-        local listed names name reason its_tier chosen=() flags=()
-        local -A reasons=()
-        listed=$(list_tests "$program")
-        mapfile -t names < <(printf %s "$listed")
-        listed=$(list_ignored "$program")
+        local name reason its_tier chosen=() flags=()
+        # A program that cannot list its tests ends the run.
+        list_tests "$program" >/dev/null
         while read -r name reason; do
-            [[ -z $name ]] || reasons[$name]=${reason:-"ignored without a reason"}
-        done <<<"$listed"
-        for name in "${names[@]}"; do
-            reason=${reasons[$name]-}
-            case "$source: $reason" in
+            case $reason in
             *"./test --all") its_tier=rest ;;
-            *": ") its_tier=$program_tier ;;
-            tests/broker:*"./test --full faults" | tests/broker:*"./test --full crowd") its_tier=full ;;
-            tests/broker:*"./test --full answers" | tests/broker:*"./test --full glommio") its_tier=full ;;
-            shards/store/tests/backends:*"./test --full storage") its_tier=full ;;
+            "") its_tier=$program_tier ;;
+            *"./test --full") its_tier=full ;;
             *) fail "no command runs the ignored test $name of $source: $reason" ;;
             esac
             local path="$source/${name//:://}"
@@ -68,7 +62,7 @@ rust_jobs() {
             elif [[ -n $reason && $tier == "${tiers[0]}" ]] && ! has_tier "$its_tier"; then
                 ignored_counts[$reason]=$((${ignored_counts[$reason]-0} + 1))
             fi
-        done
+        done < <(list_with_reasons "$program")
         ((${#chosen[@]} > 0)) || continue
         if [[ $tier == rest ]]; then flags=(--include-ignored); fi
         job "$source${flags:+ (--all)}" env -C "$package" "$program" "${flags[@]}" --test-threads 4 --exact "${chosen[@]}"

@@ -30,10 +30,8 @@ choose_subjects() {
     wanted_subjects=("$@")
 }
 
-# is_wanted PATH: whether the tests in this file or Rust module have one of the wanted subjects.
-is_wanted() {
-    ((${#wanted_subjects[@]} > 0)) || return 0
-    local subject
+# find_subject PATH: sets `subject` to that of the tests in this file or Rust module.
+find_subject() {
     case $1 in
     loadgen/* | perf/* | */testing/* | tests/runner/* | tests/layers/*) subject=tools ;;
     docs/* | tests/docs/* | */readme/* | */reference/*) subject=docs ;;
@@ -52,5 +50,10 @@ is_wanted() {
     */runtime/* | */coop/* | */fabric/* | */drivers/*) subject=runtime ;;
     *) subject=http ;;
     esac
-    [[ " ${wanted_subjects[*]} " == *" $subject "* ]]
+}
+
+is_wanted() {
+    local subject
+    find_subject "$1"
+    ((${#wanted_subjects[@]} == 0)) || [[ " ${wanted_subjects[*]} " == *" $subject "* ]]
 }

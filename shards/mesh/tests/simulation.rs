@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use network::{FAULTY_DELAYS_MS, Network, SECRET};
 use queen_ids::TenantId;
-use queen_testing::{Random, seeds, short_or_long};
+use queen_testing::{Random, seeds};
 use queen_wire::mesh::{Message, PartitionHint, Secret};
 
 /// How long faults are injected.
@@ -179,7 +179,7 @@ const RESTART_MS: u64 = 3_000;
 #[test]
 fn the_members_are_whole_after_each_restart_that_replaces_the_secret() {
     let new = Secret::new("known to all from now on").expect("a secret");
-    for seed in seeds(4, 40) {
+    for seed in seeds(4) {
         let mut world = World::new(seed);
         world.network.set_delays(NORMAL_DELAYS_MS);
         let older = if seed % 2 == 0 { Some(0) } else { None };
@@ -206,7 +206,7 @@ const FOUND_AGAIN_MS: u64 = 4_000 + 2_000;
 /// Runs all nodes, and lets something happen between two of them. `FOUND_AGAIN_MS` later all have to be members, and
 /// the two have to receive each other's messages.
 fn check_that_two_reconnect(mut disrupt: impl FnMut(&mut Network, u64)) {
-    for seed in seeds(8, 150) {
+    for seed in seeds(8) {
         let mut world = World::new(seed);
         world.network.set_delays(NORMAL_DELAYS_MS);
         let at_ms = RESTART_MS + world.network.random.below(1_000);
@@ -247,7 +247,7 @@ fn two_nodes_that_were_cut_off_reconnect_soon_after_packets_pass_again() {
     check_that_two_reconnect(|network, seed| {
         network.part(0, 1);
         network.part(1, 0);
-        network.run_until(network.now_ms + 10_000 + seed * short_or_long(3_701, 197));
+        network.run_until(network.now_ms + 10_000 + seed * 3_701 % 30_000);
         network.heal();
     });
 }
@@ -257,7 +257,7 @@ const AT_ONCE_MS: u64 = 50;
 
 #[test]
 fn a_cut_between_two_nodes_changes_no_owner_and_hides_neither_a_restart_nor_a_crash() {
-    for seed in seeds(4, 100) {
+    for seed in seeds(4) {
         let mut world = World::settled(seed);
         world.network.part(0, 2);
         if seed % 2 == 0 {
@@ -280,7 +280,7 @@ fn a_cut_between_two_nodes_changes_no_owner_and_hides_neither_a_restart_nor_a_cr
 
 #[test]
 fn a_node_serves_at_once_although_a_peer_refuses_or_ignores_its_dials() {
-    for seed in seeds(4, 100) {
+    for seed in seeds(4) {
         let mut world = World::settled(seed);
         world.network.crash(0);
         world.network.crash(1);
@@ -296,7 +296,7 @@ fn a_node_serves_at_once_although_a_peer_refuses_or_ignores_its_dials() {
 
 #[test]
 fn a_node_serves_only_while_some_member_lists_it() {
-    for seed in seeds(4, 100) {
+    for seed in seeds(4) {
         let mut world = World::settled(seed);
         let count = world.network.count();
         for node in 1..count {
@@ -319,7 +319,7 @@ fn a_node_serves_only_while_some_member_lists_it() {
 #[test]
 fn the_members_stay_while_running_nodes_get_a_new_secret() {
     let new = Secret::new("known to all from now on").expect("a secret");
-    for seed in seeds(2, 40) {
+    for seed in seeds(2) {
         let mut world = World::settled(seed);
         let nodes = 0..world.network.count();
         for secret in [new.clone().replacing(SECRET), new.clone()] {
@@ -338,7 +338,7 @@ fn the_members_stay_while_running_nodes_get_a_new_secret() {
 #[test]
 fn after_faults_all_nodes_agree_on_members_and_owners() {
     let mut heard = 0;
-    for seed in seeds(6, 300) {
+    for seed in seeds(6) {
         let mut world = World::new(seed);
         world.inject_faults();
         heard += world.network.heard.values().sum::<u64>();

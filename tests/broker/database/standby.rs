@@ -69,7 +69,7 @@ fn end_wait(primary: &OwnServer, function: &str, is_visible: &str) {
 }
 
 #[test]
-#[ignore = "slow: ./test --full faults"]
+#[ignore = "slow: ./test --full"]
 fn a_standby_is_passed_over_even_while_the_primary_is_down() {
     let primary = OwnServer::primary();
     let standby = primary.standby();
@@ -94,7 +94,7 @@ fn a_standby_is_passed_over_even_while_the_primary_is_down() {
 }
 
 #[test]
-#[ignore = "slow: ./test --full faults"]
+#[ignore = "slow: ./test --full"]
 fn a_server_that_becomes_read_only_under_open_sessions_is_left_until_it_writes_again() {
     let server = OwnServer::primary();
     let broker = start(&[server.port]);
@@ -107,7 +107,7 @@ fn a_server_that_becomes_read_only_under_open_sessions_is_left_until_it_writes_a
 }
 
 #[test]
-#[ignore = "slow: ./test --full faults"]
+#[ignore = "slow: ./test --full"]
 fn a_promoted_standby_is_found_while_the_primary_hangs() {
     let (primary, standby) = synchronous_pair();
     let relay = Relay::to(primary.port);
@@ -120,7 +120,7 @@ fn a_promoted_standby_is_found_while_the_primary_hangs() {
 }
 
 #[test]
-#[ignore = "slow: ./test --full faults"]
+#[ignore = "slow: ./test --full"]
 fn a_promoted_standby_is_found_behind_the_address_of_the_primary() {
     let (primary, standby) = synchronous_pair();
     let relay = Relay::to(primary.port);
@@ -134,7 +134,7 @@ fn a_promoted_standby_is_found_behind_the_address_of_the_primary() {
 }
 
 #[test]
-#[ignore = "slow: ./test --full faults"]
+#[ignore = "slow: ./test --full"]
 fn a_former_primary_that_keeps_running_is_left_and_never_used_again() {
     let (primary, standby) = synchronous_pair();
     let broker = start(&[primary.port, standby.port]);
@@ -150,7 +150,7 @@ fn a_former_primary_that_keeps_running_is_left_and_never_used_again() {
 }
 
 #[test]
-#[ignore = "slow: ./test --full faults"]
+#[ignore = "slow: ./test --full"]
 fn a_standby_behind_a_pooler_answers_no_read() {
     let primary = OwnServer::primary();
     let standby = primary.standby();
@@ -210,7 +210,7 @@ fn assert_nothing_is_acknowledged_without_the_standby(function: &str, path: &str
 }
 
 #[test]
-#[ignore = "slow: ./test --full faults"]
+#[ignore = "slow: ./test --full"]
 fn a_push_whose_wait_for_the_standby_has_ended_is_neither_acknowledged_nor_a_duplicate() {
     let body = json!({ "items": [{ "queue": "q", "payload": 1, "transactionId": "b" }] });
     for function in ["pg_cancel_backend", "pg_terminate_backend"] {
@@ -220,7 +220,7 @@ fn a_push_whose_wait_for_the_standby_has_ended_is_neither_acknowledged_nor_a_dup
 }
 
 #[test]
-#[ignore = "slow: ./test --full faults"]
+#[ignore = "slow: ./test --full"]
 fn a_key_whose_wait_for_the_standby_was_cancelled_is_neither_acknowledged_nor_taken() {
     let body = json!({ "kv": [{ "op": "putIfAbsent", "ns": "n", "key": "once", "value": 1, "forever": true }] });
     let is_visible = "SELECT count(*) > 0 FROM queen.key_value WHERE key = 'once'";
@@ -228,7 +228,7 @@ fn a_key_whose_wait_for_the_standby_was_cancelled_is_neither_acknowledged_nor_ta
 }
 
 #[test]
-#[ignore = "slow: ./test --full faults"]
+#[ignore = "slow: ./test --full"]
 fn a_message_that_only_the_former_primary_had_is_not_delivered_from_memory() {
     let (primary, standby) = synchronous_pair();
     let (writer, reader) = (start(&[primary.port]), start(&[primary.port, standby.port]));
@@ -251,7 +251,7 @@ fn a_message_that_only_the_former_primary_had_is_not_delivered_from_memory() {
 }
 
 #[test]
-#[ignore = "slow: ./test --full faults"]
+#[ignore = "slow: ./test --full"]
 fn answered_pushes_survive_a_crash_although_synchronous_commit_was_turned_off() {
     let server = OwnServer::primary();
     server.configure("wal_writer_delay", "10s");
@@ -268,7 +268,7 @@ fn answered_pushes_survive_a_crash_although_synchronous_commit_was_turned_off() 
 }
 
 #[test]
-#[ignore = "slow: ./test --full faults"]
+#[ignore = "slow: ./test --full"]
 fn a_server_that_is_slow_to_log_in_gets_one_attempt_at_a_time() {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     let url = format!("postgres://app@{}/d?connect_timeout=60", listener.local_addr().expect("a port"));

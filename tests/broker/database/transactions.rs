@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use queen_testing::short_or_long;
+use queen_testing::share;
 use serde_json::{Value, json};
 
 use super::start;
@@ -15,13 +15,6 @@ const WORKERS: usize = 16;
 const TRANSACTIONS_MIN: u64 = 10;
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
-/// How long the workers go on at least.
-fn duration() -> Duration {
-    let seconds = std::env::var("QUEEN_TEST_CONTENTION_S")
-        .map_or(short_or_long(0, 10), |text| text.parse().expect("a number of seconds"));
-    Duration::from_secs(seconds)
-}
-
 /// Each transaction adds to two counters and pushes to two partitions. Half of the workers name them in the opposite
 /// order.
 #[test]
@@ -29,7 +22,7 @@ fn duration() -> Duration {
 fn transactions_in_opposite_orders_neither_deadlock_nor_lose_an_update() {
     let database = Database::new();
     let brokers = [start(&database), start(&database)];
-    let end = Instant::now() + duration();
+    let end = Instant::now() + share();
     let committed: u64 = thread::scope(|scope| {
         let workers: Vec<_> = (0..WORKERS)
             .map(|worker| {

@@ -258,19 +258,19 @@ fn messages_of_every_kind_are_served_or_refused() {
 }
 
 #[test]
-#[ignore = "slow: ./test --full faults"]
+#[ignore = "slow: ./test --full"]
 fn ten_of_the_largest_messages_of_every_kind_are_refused_within_500_mb() {
     send_from_ten_clients(largest_messages(SIZES[0]));
 }
 
 #[test]
-#[ignore = "slow: ./test --full faults"]
+#[ignore = "slow: ./test --full"]
 fn ten_messages_of_every_kind_that_fill_the_budget_are_served_or_refused_within_500_mb() {
     send_from_ten_clients(largest_messages(SIZES[1]));
 }
 
 #[test]
-#[ignore = "slow: ./test --full faults"]
+#[ignore = "slow: ./test --full"]
 fn ten_messages_of_every_kind_of_which_several_fit_are_served_or_refused_within_500_mb() {
     send_from_ten_clients(largest_messages(SIZES[2]));
 }

@@ -60,12 +60,20 @@ mod whole {
     use crate::common::Database;
     use crate::memory::{CLIENTS, noise};
 
-    /// Tries only the shapes whose names contain one of the texts in this variable, which `|` separates.
-    const SHAPES: &str = "QUEEN_TEST_SHAPES";
-
+    /// `QUEEN_TEST_SHAPES` selects the shapes whose names contain one of its texts, which `|` separates.
     fn try_all(broker: &Limited) {
-        let texts = std::env::var(SHAPES).unwrap_or_default();
-        assert!(try_largest(broker, &|name| texts.split('|').any(|text| name.contains(text))) > 0);
+        let texts = std::env::var("QUEEN_TEST_SHAPES").unwrap_or_default();
+        let wants = |name: &str| texts.split('|').any(|text| name.contains(text));
+        let (mut tried, routes) = (0, http::routes(broker));
+        kafka::create_topic(broker);
+        queen_testing::sample((0..routes.len() + Api::ALL.len()).collect(), |index| {
+            tried += match routes.get(index) {
+                Some(route) => route.try_largest(broker, &wants),
+                None => kafka::try_largest(broker, Api::ALL[index - routes.len()], &wants),
+            };
+        });
+        broker.wait_until_healthy();
+        assert!(tried > 0);
     }
 
     /// Fills the ephemeral queues, and the cache with one largest message for each client.
@@ -93,19 +101,19 @@ mod whole {
     }
 
     #[test]
-    #[ignore = "slow: ./test --full faults"]
+    #[ignore = "slow: ./test --full"]
     fn every_largest_input_is_served_or_refused_by_name_on_an_empty_broker() {
         try_all(&Limited::start(&[]));
     }
 
     #[test]
-    #[ignore = "slow: ./test --full faults"]
+    #[ignore = "slow: ./test --full"]
     fn every_largest_input_is_served_or_refused_by_name_on_a_full_broker_with_sqlite() {
         try_all_when_full(&[]);
     }
 
     #[test]
-    #[ignore = "slow: ./test --full faults"]
+    #[ignore = "slow: ./test --full"]
     fn every_largest_input_is_served_or_refused_by_name_on_a_full_broker_with_postgresql() {
         try_all_when_full(&[("DATABASE_URL", &Database::new().url)]);
     }

@@ -1,13 +1,12 @@
 //! No number of partitions, groups or queues ends the process: idle ones are evicted, and every message is delivered.
 
 use std::{
-    env,
     process::Command,
     sync::atomic::{AtomicU8, AtomicUsize, Ordering::Relaxed},
     thread,
 };
 
-use queen_testing::{Broker, Connection};
+use queen_testing::{Broker, Connection, share};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -130,9 +129,9 @@ fn two_groups_read_after_a_restart(limit_bytes: u64, partitions: usize, database
     });
 }
 
-/// `QUEEN_TEST_PARTITIONS` sets another number.
-fn million() -> usize {
-    env::var("QUEEN_TEST_PARTITIONS").map_or(1_000_000, |count| count.parse().expect("a number"))
+/// As many partitions as the test has time for, up to a million. Even the least are more than fit into 256 MiB.
+fn many() -> usize {
+    (2_000 * share().as_secs() as usize).clamp(100_000, 1_000_000)
 }
 
 #[test]
@@ -147,19 +146,19 @@ fn two_groups_read_more_partitions_than_fit_after_a_restart_on_postgresql() {
 }
 
 #[test]
-#[ignore = "slow: ./test --full faults"]
-fn two_groups_read_a_million_partitions_after_a_restart() {
-    two_groups_read_after_a_restart(256 * MIB, million(), None);
+#[ignore = "slow: ./test --full"]
+fn two_groups_read_up_to_a_million_partitions_after_a_restart() {
+    two_groups_read_after_a_restart(256 * MIB, many(), None);
 }
 
 #[test]
-#[ignore = "slow: ./test --full faults"]
-fn two_groups_read_a_million_partitions_after_a_restart_on_postgresql() {
-    two_groups_read_after_a_restart(256 * MIB, million(), Some(&Database::new()));
+#[ignore = "slow: ./test --full"]
+fn two_groups_read_up_to_a_million_partitions_after_a_restart_on_postgresql() {
+    two_groups_read_after_a_restart(256 * MIB, many(), Some(&Database::new()));
 }
 
 #[test]
-#[ignore = "slow: ./test --full faults"]
+#[ignore = "slow: ./test --full"]
 fn a_hundred_new_groups_join_5000_partitions_and_follow_them() {
     let rig = Rig::start(256 * MIB, None);
     let pop_each = || {
@@ -175,11 +174,11 @@ fn a_hundred_new_groups_join_5000_partitions_and_follow_them() {
 }
 
 #[test]
-#[ignore = "slow: ./test --full faults"]
-fn a_group_reads_a_namespace_of_a_hundred_thousand_queues() {
+#[ignore = "slow: ./test --full"]
+fn a_group_reads_a_namespace_of_up_to_a_hundred_thousand_queues() {
     for database in [None, Some(Database::new())] {
         let rig = Rig::start(256 * MIB, database.as_ref());
-        rig.push(million() / 10, |number| (format!("shop.{number}"), "p".to_owned()));
-        rig.assert_all_are_read(million() / 10, 1, "/api/v1/pop?namespace=shop&");
+        rig.push(many() / 10, |number| (format!("shop.{number}"), "p".to_owned()));
+        rig.assert_all_are_read(many() / 10, 1, "/api/v1/pop?namespace=shop&");
     }
 }

@@ -16,7 +16,7 @@ fn assert_served_or_refused(broker: &Limited, target: &str) {
 }
 
 #[test]
-#[ignore = "slow: ./test --full faults"]
+#[ignore = "slow: ./test --full"]
 fn one_ack_makes_dead_letters_of_200_mb() {
     let broker = Limited::start(&[("DATABASE_URL", &Database::new().url)]);
     let payload = noise(1_000_000);
@@ -27,7 +27,7 @@ fn one_ack_makes_dead_letters_of_200_mb() {
 }
 
 #[test]
-#[ignore = "slow: ./test --full faults"]
+#[ignore = "slow: ./test --full"]
 fn ten_clients_read_the_largest_page_of_traces_and_the_largest_message() {
     let url = Database::new().url;
     for settings in [&[][..], &[("DATABASE_URL", &*url)]] {

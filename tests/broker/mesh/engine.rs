@@ -80,7 +80,7 @@ impl Drop for Engine {
 const LEGACY: (&str, &str) = ("QUEEN_MESH_LEGACY_HELLO", "true");
 
 #[test]
-#[ignore = "needs queen-engine: ./test --full answers"]
+#[ignore = "needs queen-engine: ./test --full"]
 fn with_the_same_secret_both_sides_list_each_other_as_alive() {
     let ports = [free_port(), free_port()];
     let ours =
@@ -96,7 +96,7 @@ fn with_the_same_secret_both_sides_list_each_other_as_alive() {
 }
 
 #[test]
-#[ignore = "needs queen-engine: ./test --full answers"]
+#[ignore = "needs queen-engine: ./test --full"]
 fn with_different_secrets_both_sides_count_failed_handshakes() {
     let ports = [free_port(), free_port()];
     let ours =
@@ -109,7 +109,7 @@ fn with_different_secrets_both_sides_count_failed_handshakes() {
 }
 
 #[test]
-#[ignore = "needs queen-engine: ./test --full answers"]
+#[ignore = "needs queen-engine: ./test --full"]
 fn both_sides_wake_each_other_and_the_engine_follows_our_switches() {
     let (ports, store) = ([free_port(), free_port()], database());
     let store = [("DATABASE_URL", &*store), ("POP_WAIT_MAX_INTERVAL_MS", "60000")];

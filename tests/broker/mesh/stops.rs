@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use queen_testing::short_or_long;
+use queen_testing::{rounds, short_or_long};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -225,7 +225,7 @@ fn produce(mut client: Client, queue: &str, load: &Load) -> [u64; ROOMS.len()] {
 
 fn check_stops_under_load(mut setup: Setup) {
     setup.settings.push((NO_EXPIRY.0, NO_EXPIRY.1.to_owned()));
-    for _ in 0..rounds() {
+    for _ in rounds(1) {
         stop_an_owner(&setup);
     }
 }
@@ -355,7 +355,7 @@ pub fn restart_in_turn(setup: &Setup, brokers: &mut [Broker], change: impl Fn(&m
 
 #[test]
 fn restarting_all_brokers_in_turn_loses_nothing() {
-    for _ in 0..rounds() {
+    for _ in rounds(1) {
         let setup = Setup::default();
         restart_in_turn(&setup, &mut cluster(&setup, 3), |_| {});
     }
@@ -363,7 +363,7 @@ fn restarting_all_brokers_in_turn_loses_nothing() {
 
 #[test]
 fn stopping_two_brokers_shortly_after_each_other_loses_nothing() {
-    for round in 0..rounds() {
+    for round in rounds(1) {
         let setup = Setup::default();
         let mut brokers = cluster(&setup, 3);
         let queue = unique("together");
@@ -387,7 +387,7 @@ fn stopping_two_brokers_shortly_after_each_other_loses_nothing() {
 
 #[test]
 fn stopping_a_broker_while_the_only_other_one_starts_loses_nothing() {
-    for _ in 0..rounds() {
+    for _ in rounds(1) {
         let setup = Setup::default();
         let mut brokers = cluster(&setup, 2);
         let queue = unique("starting");
@@ -403,11 +403,6 @@ fn stopping_a_broker_while_the_only_other_one_starts_loses_nothing() {
         assert!(summary.contains("lost=0"), "{summary}");
         assert_complete(&mut setup.client(&brokers[1]), &queue, &[500; ROOMS.len()]);
     }
-}
-
-/// The number of repetitions. `./test --full cluster` sets a higher one.
-fn rounds() -> u32 {
-    std::env::var("QUEEN_STOPS_ROUNDS").map_or(1, |rounds| rounds.parse().expect("QUEEN_STOPS_ROUNDS is a number"))
 }
 
 #[test]

@@ -111,7 +111,7 @@ fn model_allows(rules: &BTreeSet<Rule>, host: Option<IpAddr>, operation: Operati
 #[test]
 fn verdicts_are_those_of_the_model_after_any_edits_and_after_a_reload() {
     let mut counts = [0; 2];
-    for seed in seeds(40, 4000) {
+    for seed in seeds(40) {
         let (mut random, mut broker, mut rules) = (Random::new(seed), Broker::new(), BTreeSet::new());
         for _ in 0..random.within(1..=40) {
             let rule = random_rule(&mut random);

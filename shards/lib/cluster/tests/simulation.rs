@@ -167,16 +167,11 @@ fn recover(mut world: World) -> World {
     world
 }
 
-/// Runs a simulation. If it fails, the seed is printed.
-fn with_seed(seed: u64, run: impl FnOnce() -> World) -> World {
-    catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| panic!("seed {seed}: see above"))
-}
-
 #[test]
 fn rolling_restarts_neither_lose_nor_reorder_messages() {
     let (mut messages, mut stops) = (0, 0);
-    for seed in seeds(2, 30) {
-        let world = with_seed(seed, || rolling_restarts(seed, Bug::None));
+    for seed in seeds(2) {
+        let world = rolling_restarts(seed, Bug::None);
         messages += world.ledgers.iter().map(Ledger::len).sum::<usize>();
         stops += world.clean_stops;
     }
@@ -186,11 +181,11 @@ fn rolling_restarts_neither_lose_nor_reorder_messages() {
 
 #[test]
 fn restarts_in_pairs_neither_lose_nor_reorder_messages() {
-    for seed in seeds(2, 30) {
-        let world = with_seed(seed, || restart_in_pairs(seed));
+    for seed in seeds(2) {
+        let world = restart_in_pairs(seed);
         for (partition, ledger) in world.ledgers.iter().enumerate() {
-            assert!(!ledger.was_ever_split, "seed {seed}: partition {partition} had two owners");
-            assert_eq!(ledger.lost(), 0, "seed {seed}: partition {partition} lost messages");
+            assert!(!ledger.was_ever_split, "partition {partition} had two owners");
+            assert_eq!(ledger.lost(), 0, "partition {partition} lost messages");
         }
     }
 }
@@ -198,8 +193,8 @@ fn restarts_in_pairs_neither_lose_nor_reorder_messages() {
 #[test]
 fn only_crashes_lose_messages_and_only_splits_reorder_them() {
     let (mut messages, mut lost, mut split, mut possible_duplicates) = (0, 0, 0, 0);
-    for seed in seeds(2, 50) {
-        let world = with_seed(seed, || faults(seed, Bug::None));
+    for seed in seeds(2) {
+        let world = faults(seed, Bug::None);
         for ledger in &world.ledgers {
             messages += ledger.len();
             lost += ledger.lost();

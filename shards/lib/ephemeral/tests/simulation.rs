@@ -1,8 +1,7 @@
 //! Deterministic simulation of the engine against a tiny model: one engine alone, and two engines that exchange
 //! partitions. Also of a queue that is sharded over several.
 //!
-//! `QUEEN_SIM_RUNS` sets the number of seeds, `QUEEN_SIM_SEED` runs one seed alone. A failure prints its seed, its step
-//! and the operations before it.
+//! A failure prints its seed, its step and the operations before it.
 
 mod sim;
 
@@ -13,9 +12,9 @@ const OPERATIONS_PER_SEED: u64 = 2_000;
 
 #[test]
 fn the_engine_answers_as_the_model_does() {
-    let seeds = seeds(6, 500);
-    let mut totals = [0; 9];
-    for seed in seeds.clone() {
+    let (mut runs, mut totals) = (0, [0; 9]);
+    for seed in seeds(6) {
+        runs += 1;
         let mut world = sim::world::World::new(seed);
         for _ in 0..OPERATIONS_PER_SEED {
             world.step();
@@ -43,14 +42,14 @@ fn the_engine_answers_as_the_model_does() {
          {totals:?}"
     );
     // If the generator no longer triggers a rule, this test says nothing about that rule.
-    assert!(totals.iter().all(|&count| count > seeds.end - seeds.start) || is_one_seed());
+    assert!(totals.iter().all(|&count| count > runs) || is_one_seed());
 }
 
 #[test]
 fn partitions_move_between_two_engines_as_between_two_models() {
-    let seeds = seeds(4, 125);
-    let mut totals = [0; 6];
-    for seed in seeds.clone() {
+    let (mut runs, mut totals) = (0, [0; 6]);
+    for seed in seeds(4) {
+        runs += 1;
         let mut pair = sim::pair::Pair::new(seed);
         for _ in 0..OPERATIONS_PER_SEED {
             pair.step();
@@ -70,14 +69,13 @@ fn partitions_move_between_two_engines_as_between_two_models() {
         }
     }
     println!("adopted, in front, refused, served a pop, left unwritten answers behind, dropped on arrival: {totals:?}");
-    assert!(totals.iter().all(|&count| count > seeds.end - seeds.start) || is_one_seed());
+    assert!(totals.iter().all(|&count| count > runs) || is_one_seed());
 }
 
 #[test]
 fn pops_without_a_partition_get_every_message_of_a_sharded_queue_once() {
-    let seeds = seeds(24, 500);
     let mut totals = [0; 3];
-    for seed in seeds.clone() {
+    for seed in seeds(24) {
         let mut node = sim::parts::Node::new(seed);
         (0..OPERATIONS_PER_SEED).for_each(|_| node.step());
         node.settle();

@@ -5,7 +5,7 @@ use queen_rembus::{
     frame::{self, Flags, Frame, FrameId, Publication, Status},
     json::{DIGITS_MAX, Error, from_frame, from_payload, to_frame, to_payload},
 };
-use queen_testing::{Random, short_or_long, values::Value};
+use queen_testing::{Random, seeds, values::Value};
 
 const ID: FrameId = FrameId([7, 0, 0, 0, 0, 0, 0, 0]);
 
@@ -23,7 +23,7 @@ fn to_cbor(json: &str) -> Result<Vec<u8>, Error> {
 
 #[test]
 fn any_json_value_becomes_the_same_value_in_cbor() {
-    for seed in 0..short_or_long(500, 5000) {
+    for seed in seeds(500) {
         let mut random = Random::new(seed);
         let value = Value::random(&mut random, 3);
         let json = value.any_json(&mut random);
@@ -36,7 +36,7 @@ fn any_json_value_becomes_the_same_value_in_cbor() {
 
 #[test]
 fn any_cbor_value_becomes_the_same_value_in_json() {
-    for seed in 0..short_or_long(500, 5000) {
+    for seed in seeds(500) {
         let mut random = Random::new(seed);
         let value = Value::random(&mut random, 3);
         let item = value.any_cbor(&mut random);
@@ -48,7 +48,7 @@ fn any_cbor_value_becomes_the_same_value_in_json() {
 
 #[test]
 fn arguments_stay_apart_however_their_list_is_written() {
-    for seed in 0..short_or_long(500, 5000) {
+    for seed in seeds(500) {
         let mut random = Random::new(seed);
         let elements: Vec<_> = (0..random.below(4)).map(|_| Value::random(&mut random, 1)).collect();
         let list = Value::List(elements.clone());

@@ -32,7 +32,7 @@ mod wait;
 
 pub use broker::Broker;
 pub use connection::{Connection, Response, request};
-pub use forms::{is_one_seed, seeds, short_or_long};
+pub use forms::{Seeds, is_one_seed, rounds, sample, seeds, share, short_or_long, spare_seeds};
 pub use left_out::leave_out;
 pub use names::{free_port, unique};
 pub use pauses::pauses_in;

@@ -1,7 +1,7 @@
 //! Compares the validator with serde_json. Both reach the same verdict on generated texts, apart from two differences
 //! that arise because serde_json builds values.
 
-use queen_testing::{Random, short_or_long};
+use queen_testing::{Random, seeds};
 use queen_wire::json::validate;
 use serde::de::IgnoredAny;
 use serde_json::Value;
@@ -58,9 +58,9 @@ fn serde_accepts(text: &[u8]) -> bool {
 
 #[test]
 fn valid_texts_pass_and_broken_ones_get_the_verdict_of_serde_json() {
-    let mut refused = 0;
-    let cases = short_or_long(10_000, 50_000);
-    for seed in 0..cases {
+    let (mut cases, mut refused) = (0, 0);
+    for seed in seeds(10_000) {
+        cases += 1;
         let mut random = Random::new(seed);
         let mut text = String::new();
         value(&mut random, 6, &mut text);

@@ -40,7 +40,7 @@ macro_rules! on_both {
     };
     (@ test $function:item) => { #[test] $function };
     (@ all $function:item) => { #[test] #[ignore = "needs PostgreSQL: ./test --all"] $function };
-    (@ full $function:item) => { #[test] #[ignore = "slow: ./test --full storage"] $function };
+    (@ full $function:item) => { #[test] #[ignore = "slow: ./test --full"] $function };
 }
 
 #[test]

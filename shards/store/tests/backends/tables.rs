@@ -396,7 +396,7 @@ fn when_all_tables_are_in_use_the_thinnest_is_cleared_and_opened() {
 }
 
 #[test]
-#[ignore = "slow: ./test --full storage"]
+#[ignore = "slow: ./test --full"]
 fn the_survivors_of_a_deleted_queue_move_to_another_table_in_an_idle_store() {
     with_brokers(Feature::BodiesApart.into(), async |rig, other, _| {
         let kept = rig.partition("kept").await;

@@ -10,7 +10,7 @@
 //!
 //! `scheduler` and `takeover` have directed tests.
 //!
-//! `QUEEN_SIM_RUNS` sets the number of seeds. `QUEEN_SIM_SEED` runs a single seed, and prints every call and fault.
+//! `QUEEN_SIM_SEED` runs a single seed, and prints every call and fault.
 
 mod broker;
 mod bucket;
@@ -26,14 +26,11 @@ mod takeover;
 mod workload;
 mod world;
 
-use std::{panic::catch_unwind, time::Duration};
+use std::time::Duration;
 
-use queen_testing::{is_one_seed, seeds};
+use queen_testing::{is_one_seed, seeds, spare_seeds};
 
 use crate::{coverage::Coverage, faults::Faults, world::World};
-
-/// Any change of the jobs changes all runs. If the first ones then miss a rare state, so many more may reach it.
-const MORE_SEEDS_MAX: u64 = 20;
 
 /// Runs clients, the operator and faults for some time, and then lets maintenance catch up.
 fn run(seed: u64, time: Duration) -> World {
@@ -53,14 +50,14 @@ fn run(seed: u64, time: Duration) -> World {
 
 #[test]
 fn two_brokers_lose_nothing_under_faults_and_catch_up_afterwards() {
-    let (mut coverage, seeds) = (Coverage::default(), seeds(4, 100));
-    let more_seeds = if is_one_seed() { 0 } else { MORE_SEEDS_MAX };
-    for seed in seeds.start..seeds.end + more_seeds {
-        if seed >= seeds.end && coverage.missing().is_empty() {
-            break;
+    let mut coverage = Coverage::default();
+    let cover = |seed| run(seed, Duration::from_mins(5)).database.coverage;
+    seeds(4).for_each(|seed| coverage.add(&cover(seed)));
+    // Any change of the jobs changes all runs, and the first ones may then miss a rare state.
+    for seed in spare_seeds(5..25) {
+        if !coverage.missing().is_empty() {
+            coverage.add(&cover(seed));
         }
-        let outcome = catch_unwind(|| run(seed, Duration::from_mins(5)).database.coverage);
-        coverage.add(&outcome.unwrap_or_else(|_| panic!("reproduce with QUEEN_SIM_SEED={seed}")));
     }
     println!("{coverage:#?}");
     assert!(is_one_seed() || coverage.missing().is_empty(), "no run has reached {:?}", coverage.missing());

@@ -1,8 +1,7 @@
 //! Under a limit of 256 MiB, 200 clients at once ask a route for its largest answer. The broker lives, and each client
 //! succeeds if it retries.
 //!
-//! `QUEEN_TEST_ROUTES` selects routes by their operation ids, with commas. `QUEEN_TEST_ROWS` is the number of partitions of
-//! the widest queue, which the other long lists follow, and `QUEEN_TEST_CLIENTS` that of the clients.
+//! `QUEEN_TEST_ROUTES` selects routes by their operation ids, with commas.
 
 mod binary;
 mod site;
@@ -66,19 +65,14 @@ fn ask_at_once(site: &Site, route: &table::Route) {
     }
 }
 
-fn ask_routes(site: &Site, is_wanted: impl Fn(&str) -> bool) {
-    let routes: Vec<_> = ROUTES.iter().filter(|route| is_wanted(route.name)).collect();
-    assert!(!routes.is_empty(), "no route is selected");
-    routes.into_iter().for_each(|route| ask_at_once(site, route));
-}
-
 fn ask_all_routes(database_url: Option<&str>) {
-    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
-    // Under this limit, lists end at 26,000 partitions and at 10,000 queues. More rows only take more time.
-    let (rows, clients) = (number("QUEEN_TEST_ROWS", 48_000), number("QUEEN_TEST_CLIENTS", 200));
     let names = std::env::var("QUEEN_TEST_ROUTES").ok();
     let is_wanted = |route: &str| names.as_ref().is_none_or(|names| names.split(',').any(|name| name == route));
-    ask_routes(&Site::start(database_url, clients, rows), is_wanted);
+    let routes: Vec<_> = ROUTES.iter().filter(|route| is_wanted(route.name)).collect();
+    assert!(!routes.is_empty(), "no route is selected");
+    // Under this limit, lists end at 26,000 partitions and at 10,000 queues. More rows only take more time.
+    let site = Site::start(database_url, 200, 48_000);
+    queen_testing::sample(routes, |route| ask_at_once(&site, route));
 }
 
 #[test]
@@ -94,13 +88,13 @@ fn every_route_has_its_largest_answer_in_the_table() {
 }
 
 #[test]
-#[ignore = "slow: ./test --full crowd"]
+#[ignore = "slow: ./test --full"]
 fn each_of_200_clients_gets_the_largest_answer_of_every_route_from_sqlite() {
     ask_all_routes(None);
 }
 
 #[test]
-#[ignore = "slow: ./test --full crowd"]
+#[ignore = "slow: ./test --full"]
 fn each_of_200_clients_gets_the_largest_answer_of_every_route_from_postgresql() {
     ask_all_routes(Some(&Database::new().url));
 }

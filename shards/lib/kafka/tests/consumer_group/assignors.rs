@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use queen_testing::{Random, short_or_long};
+use queen_testing::{Random, seeds};
 use queen_wire::kafka::consumer_group_heartbeat::Request;
 
 use super::{Coordinator, HEARTBEAT_MS, Partitions, described, joining};
@@ -37,7 +37,7 @@ fn moves_between_old_members(before: &Targets, after: &Targets) -> usize {
 
 #[test]
 fn uniform_is_even_and_moves_only_what_a_new_member_takes_or_a_leaver_had() {
-    for seed in 0..short_or_long(15, 100) {
+    for seed in seeds(15) {
         let random = &mut Random::new(seed);
         let mut coordinator = Coordinator::with_random_topics(random);
         let total: usize = coordinator.topics.values().map(|topic| topic.width as usize).sum();
@@ -62,7 +62,7 @@ fn uniform_is_even_and_moves_only_what_a_new_member_takes_or_a_leaver_had() {
 
 #[test]
 fn with_different_subscriptions_no_partition_could_go_to_a_member_with_two_fewer() {
-    for seed in 0..short_or_long(40, 200) {
+    for seed in seeds(40) {
         let random = &mut Random::new(seed);
         let (mut coordinator, mut wanted) = (Coordinator::with_random_topics(random), BTreeMap::new());
         for _ in 0..12 {

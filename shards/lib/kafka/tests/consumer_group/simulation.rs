@@ -390,21 +390,10 @@ fn member_ids(group: &AnyGroup<usize>) -> Vec<String> {
     }
 }
 
-/// Names the seed of a run that fails.
-struct Seed(u64);
-
-impl Drop for Seed {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("reproduce with QUEEN_SIM_SEED={}", self.0);
-        }
-    }
-}
-
 #[test]
 fn no_partition_has_two_owners_and_every_group_converges() {
-    for seed in seeds(15, 100).map(Seed) {
-        let mut world = World::new(seed.0);
+    for seed in seeds(15) {
+        let mut world = World::new(seed);
         (0..STEPS).for_each(|_| world.disturb());
         world.calm_down((SESSION_MS + 2 * REBALANCE_MS) / HEARTBEAT_MS);
         world.check_outcome();

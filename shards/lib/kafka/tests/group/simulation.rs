@@ -4,13 +4,11 @@
 //! Throughout, a partition has one owner per generation, no generation starts twice, stale commits are refused, no token
 //! is answered twice and memory stays bounded. The group must become stable when the faults end, stay so over a restart,
 //! and become vacant when the clients stop.
-//!
-//! `QUEEN_SIM_SEED` runs a single seed, `QUEEN_SIM_RUNS` sets the number of seeds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use queen_kafka::group::{Group, GroupState, Reply, SyncRequest};
-use queen_testing::{Random, seeds};
+use queen_testing::{Random, seeds, share};
 use queen_wire::kafka::{ErrorCode, join_group};
 
 use super::*;
@@ -21,10 +19,7 @@ const RECOVERY_MS: u64 = 6 * REBALANCE_MS;
 
 #[test]
 fn a_group_keeps_its_invariants_under_faults_and_recovers() {
-    for seed in seeds(20, 300) {
-        let outcome = std::panic::catch_unwind(|| World::new(seed).run());
-        assert!(outcome.is_ok(), "reproduce with QUEEN_SIM_SEED={seed}");
-    }
+    seeds(20).for_each(|seed| World::new(seed).run());
 }
 
 /// What a client does on its next turn.

@@ -24,7 +24,6 @@ use crate::{
     clients::TENANT,
     cluster::{Cluster, QUEUE, QUEUE_ID, Setup, Token, partition},
     directed::{Node, pop},
-    for_seeds,
 };
 
 /// The queue without write caching.
@@ -199,12 +198,13 @@ impl World {
 
 #[test]
 fn consumers_end_up_with_what_the_store_has_kept_of_its_cached_commits() {
-    let truncations: usize = for_seeds(seeds(2, 6), |seed| {
+    let run = |seed| {
         let mut world = World::new(seed);
         (0..STEPS).for_each(|_| world.step());
         world.check_consumers();
         world.truncations
-    });
+    };
+    let truncations: usize = seeds(2).map(run).sum();
     assert!(truncations > 0 || is_one_seed(), "consumers were ahead");
 }
 

@@ -5,7 +5,7 @@ use queen_model::{
     request::{Ack, AckRequest, AckStatus, Answer, PopRequest, Popped, Request},
     row::QUEUE_MODE,
 };
-use queen_testing::{Random, short_or_long};
+use queen_testing::{Random, seeds};
 
 use crate::directed::{Node, TENANT, pop};
 
@@ -119,7 +119,7 @@ fn a_returned_lease_counts_only_if_its_messages_had_reached_the_consumer() {
 #[test]
 fn only_the_messages_that_kill_their_consumer_become_dead_letters() {
     const MESSAGES: u64 = 30;
-    for seed in 0..short_or_long(6, 40) {
+    for seed in seeds(6) {
         let (mut random, deliveries_max) = (Random::new(seed), 2 + seed % 3);
         let mut node = with_messages(MESSAGES, limit(deliveries_max.cast_signed()));
         let fatal: Vec<_> = (0..MESSAGES).filter(|_| random.chance(15)).collect();

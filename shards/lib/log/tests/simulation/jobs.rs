@@ -18,7 +18,7 @@ use queen_testing::{is_one_seed, seeds};
 use crate::{
     clients::TENANT,
     cluster::{Cluster, QUEUE, QUEUE_ID, SECOND_US, Setup, Token},
-    directed, for_seeds,
+    directed,
 };
 
 const GROUPS: [&str; 2] = ["a", "b"];
@@ -212,7 +212,7 @@ impl World {
 #[test]
 fn delays_and_bounds_hold_through_crashes_and_failures() {
     for brokers in [1, 2, 3] {
-        let totals: Totals = for_seeds(seeds(2, 200), |seed| World::new(seed, brokers).run());
+        let totals: Totals = seeds(2).map(|seed| World::new(seed, brokers).run()).sum();
         assert!(is_one_seed() || totals.delays > 0 && totals.refusals > 0, "{brokers} brokers: {totals:?}");
     }
 }

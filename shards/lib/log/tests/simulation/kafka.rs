@@ -28,7 +28,6 @@ use queen_testing::{is_one_seed, seeds};
 use crate::{
     clients::TENANT,
     cluster::{Cluster, QUEUE, Setup, Token, partition},
-    for_seeds,
 };
 
 const PARTITIONS: usize = 2;
@@ -331,10 +330,9 @@ impl World {
     }
 }
 
-/// A million steps in the long form. `./test --full simulation` runs fifty times as many.
 #[test]
 fn idempotent_producers_on_two_brokers_see_no_gap_no_repetition_and_no_false_error() {
-    let eventful_runs: u64 = for_seeds(seeds(2, 200), |seed| {
+    let run = |seed| {
         let mut world = World::new(seed);
         (0..STEPS).for_each(|_| world.step());
         world.finish();
@@ -342,20 +340,22 @@ fn idempotent_producers_on_two_brokers_see_no_gap_no_repetition_and_no_false_err
         let has_duplicates = world.cluster.brokers.iter().any(|broker| broker.log.counters().duplicates > 0);
         let has_read_ahead = world.cluster.brokers.iter().any(|broker| broker.log.counters().loads_ahead > 0);
         u64::from(has_duplicates && has_read_ahead && world.cluster.chained > 0 && world.cluster.store.conflicts > 0)
-    });
+    };
+    let eventful_runs: u64 = seeds(2).map(run).sum();
     assert!(eventful_runs > 0 || is_one_seed(), "no run had all kinds of events");
 }
 
 #[test]
 fn direct_writes_store_each_batch_of_idempotent_producers_once_and_in_order() {
-    let direct_batches: usize = for_seeds(seeds(2, 100), |seed| {
+    let run = |seed| {
         let mut world = World::new(seed);
         world.cluster.use_direct_writes();
         (0..STEPS).for_each(|_| world.step());
         world.finish();
         (0..PARTITIONS).for_each(|index| world.check_log(index));
         world.cluster.store.direct_batches
-    });
+    };
+    let direct_batches: usize = seeds(2).map(run).sum();
     assert!(direct_batches > 0 || is_one_seed(), "no batch was direct");
 }
 

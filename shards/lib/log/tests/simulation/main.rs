@@ -2,8 +2,6 @@
 //! brokers that crash at any point, and a store that becomes unavailable. The guarantees are checked where they apply:
 //! by the store when it writes, by the clients when they are answered, and at the end by consumers that drain the
 //! queues. After each turn in which a log had something to do, it checks its own invariants.
-//!
-//! `QUEEN_SIM_SEED` runs a single seed, `QUEEN_SIM_RUNS` sets the number of seeds.
 
 mod buffers;
 mod caching;
@@ -45,38 +43,26 @@ mod timed;
 mod timers;
 mod transactions;
 
-use std::{iter::Sum, ops::Range, panic::RefUnwindSafe};
-
 use clients::{Totals, World};
-use queen_testing::{is_one_seed, seeds, short_or_long};
-
-/// Runs one seed after the other, and prints the seed of a failure. Returns the sum of the runs' results.
-fn for_seeds<R: Sum>(seeds: Range<u64>, run: impl Fn(u64) -> R + RefUnwindSafe) -> R {
-    let run_one = |seed| match std::panic::catch_unwind(|| run(seed)) {
-        Ok(count) => count,
-        Err(_) => panic!("reproduce with QUEEN_SIM_SEED={seed}"),
-    };
-    seeds.map(run_one).sum()
-}
+use queen_testing::{is_one_seed, seeds, short_or_long, spare_seeds};
 
 /// Runs simulations with this many brokers on one store.
-fn run(brokers: usize, steps: u64, seeds: Range<u64>) {
-    let run = |seeds: Range<u64>| -> Totals { for_seeds(seeds, |seed| World::new(seed, brokers).run(steps)) };
-    let mut totals = run(seeds.clone());
+fn run(brokers: usize) {
+    let run = |seed| World::new(seed, brokers).run(3000);
+    let mut totals: Totals = seeds(2).map(run).sum();
     if is_one_seed() {
         return;
     }
+    // With many brokers, a pop seldom waits on the broker that gets the message. With two, it takes many runs.
+    let lacks_claims = |totals: &Totals| totals.claims_on_append == 0 && brokers <= short_or_long(1, 2);
     // The store is so slow here that a run may commit no transaction at all.
-    for seed in seeds.end..seeds.end + 10 {
-        if totals.transactions == 0 || totals.redriven == 0 || totals.moved_appends == 0 && brokers > 1 {
-            totals = [totals, run(seed..seed + 1)].into_iter().sum();
+    for seed in spare_seeds(3..short_or_long(13, 300)) {
+        let lacks_moves = totals.moved_appends == 0 && brokers > 1;
+        if totals.transactions == 0 || totals.redriven == 0 || lacks_moves || lacks_claims(&totals) {
+            totals = [totals, run(seed)].into_iter().sum();
         }
     }
-    // With many brokers, a pop seldom waits on the broker that gets the message. With two, it takes many runs.
-    assert!(
-        totals.claims_on_append > 0 || brokers > short_or_long(1, 2),
-        "no waiting pop claimed messages in the commit that appended them"
-    );
+    assert!(!lacks_claims(&totals), "no waiting pop claimed messages in the commit that appended them");
     assert_eq!(totals.moved_appends > 0, brokers > 1, "appends move behind those of other brokers");
     assert!(totals.transactions > 0, "no transaction was committed");
     assert!(totals.redriven > 0, "no dead letter was put back");
@@ -84,25 +70,24 @@ fn run(brokers: usize, steps: u64, seeds: Range<u64>) {
 
 #[test]
 fn one_broker_keeps_its_guarantees() {
-    run(1, 3000, seeds(2, 60));
+    run(1);
 }
 
 #[test]
 fn two_brokers_on_one_store_keep_their_guarantees() {
-    // Sixty runs may not have a single claim on append.
-    run(2, 3000, seeds(2, 300));
+    run(2);
 }
 
 #[test]
 fn four_brokers_on_one_store_keep_their_guarantees() {
-    run(4, 3000, seeds(2, 20));
+    run(4);
 }
 
 #[test]
 fn brokers_with_direct_writes_keep_their_guarantees() {
     for (brokers, room) in [(1, None), (3, None), (2, Some(2))] {
         let run = |seed| World::with_room(seed, brokers, room).run_with_direct_writes(3000);
-        let totals: Totals = for_seeds(seeds(1, 60), run);
+        let totals: Totals = seeds(1).map(run).sum();
         assert!(totals.direct_batches > 0 || is_one_seed(), "no batch was direct");
     }
 }
@@ -112,7 +97,7 @@ fn brokers_with_direct_writes_keep_their_guarantees() {
 fn brokers_that_evict_their_rows_keep_their_guarantees() {
     for (brokers, room) in [(1, 2), (2, 2), (1, 16), (2, 16)] {
         let _: Totals =
-            for_seeds(seeds(1, 100), |seed| World::with_room(seed, brokers, Some(room)).run(short_or_long(1500, 3000)));
+            seeds(1).map(|seed| World::with_room(seed, brokers, Some(room)).run(short_or_long(1500, 3000))).sum();
     }
 }
 
@@ -121,7 +106,6 @@ fn brokers_that_evict_their_rows_keep_their_guarantees() {
 #[test]
 fn brokers_keep_their_guarantees_on_a_store_that_loses_messages() {
     for brokers in [2, 3] {
-        let _: Totals =
-            for_seeds(seeds(2, 10), |seed| World::new(seed, brokers).run_with_losses(short_or_long(1000, 3000)));
+        let _: Totals = seeds(2).map(|seed| World::new(seed, brokers).run_with_losses(short_or_long(1000, 3000))).sum();
     }
 }

@@ -31,7 +31,6 @@ use crate::{
     clients::TENANT,
     cluster::{Cluster, QUEUE, QUEUE_ID, SECOND_US, Setup, Token, partition},
     directed::{self, Node, is_commit, pop},
-    for_seeds,
 };
 
 const STEPS: u64 = 8000;
@@ -368,11 +367,12 @@ impl World {
 
 #[test]
 fn a_redrive_for_one_group_reaches_that_group_and_holds_up_no_other_reader() {
-    let totals: Totals = for_seeds(seeds(3, 100), |seed| {
+    let run = |seed| {
         let mut world = World::new(seed);
         (0..STEPS).for_each(|_| world.step());
         world.finish()
-    });
+    };
+    let totals: Totals = seeds(3).map(run).sum();
     let Totals { own_delivered, hidden_passed, hidden_named } = totals;
     assert!(own_delivered.min(hidden_passed).min(hidden_named) > 0 || is_one_seed(), "{totals:?}");
 }

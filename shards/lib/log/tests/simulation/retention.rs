@@ -21,7 +21,6 @@ use queen_testing::{is_one_seed, seeds};
 use crate::{
     cluster::{Cluster, QUEUE_ID, SECOND_US, Setup, Token, partition},
     directed::{Node, TENANT, payload, pop, tell},
-    for_seeds,
     store::Store,
 };
 
@@ -175,12 +174,13 @@ impl World {
 
 #[test]
 fn deleted_messages_stay_hidden_and_partitions_end_within_their_limit() {
-    let checked_reads: u64 = for_seeds(seeds(2, 40), |seed| {
+    let run = |seed| {
         let mut world = World::new(seed);
         (0..2500).for_each(|_| world.step());
         world.finish();
         world.checked_reads
-    });
+    };
+    let checked_reads: u64 = seeds(2).map(run).sum();
     assert!(checked_reads > 100 || is_one_seed(), "only {checked_reads} reads were checked");
 }
 

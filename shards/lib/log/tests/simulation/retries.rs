@@ -5,7 +5,7 @@ use queen_model::{
     request::{Ack, AckRequest, AckStatus, Acked, Answer, Popped, Request},
     row::QUEUE_MODE,
 };
-use queen_testing::{Random, short_or_long};
+use queen_testing::{Random, seeds};
 
 use crate::directed::{Node, TENANT, pop};
 
@@ -64,7 +64,7 @@ impl Consumer {
 /// The cursor records which message its failure count belongs to.
 #[test]
 fn a_message_is_given_up_only_for_its_own_failures() {
-    for seed in 0..short_or_long(8, 100) {
+    for seed in seeds(8) {
         let retry_limit = seed % 4;
         let mut consumer = Consumer::new(seed, retry_limit.cast_signed());
         let mut failures = [0; MESSAGES as usize];
@@ -108,7 +108,7 @@ fn a_message_is_given_up_only_for_its_own_failures() {
 /// Messages that fail in turn do not use up each other's retries, and each gets its own dead letter.
 #[test]
 fn no_failing_message_is_passed_without_a_dead_letter() {
-    for seed in 0..short_or_long(8, 100) {
+    for seed in seeds(8) {
         let retry_limit = 1 + seed % 3;
         let mut consumer = Consumer::new(seed, retry_limit.cast_signed());
         let fails: Vec<_> = (0..MESSAGES).map(|_| consumer.random.below(3) == 0).collect();

@@ -22,7 +22,6 @@ use crate::{
     clients::TENANT,
     cluster::{Cluster, QUEUE, SECOND_US, Setup, Token},
     directed::{self, Node},
-    for_seeds,
     store::Store,
 };
 
@@ -244,7 +243,7 @@ impl World {
 #[test]
 fn each_timer_fires_once_and_in_order_unless_it_is_withdrawn() {
     for brokers in [1, 2, 3] {
-        let totals: Totals = for_seeds(seeds(2, 15), |seed| World::new(seed, brokers).run(3000));
+        let totals: Totals = seeds(2).map(|seed| World::new(seed, brokers).run(3000)).sum();
         let Totals { fired, withdrawn, dead } = totals;
         let has_seen_all = fired > 0 && withdrawn > 0 && dead > 0;
         assert!(has_seen_all || is_one_seed(), "{brokers} brokers: {totals:?}");

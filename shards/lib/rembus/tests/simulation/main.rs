@@ -4,8 +4,6 @@
 //! While that goes on, a call has one answer at most, and a publication comes to a component once at most. When all links
 //! work again, every call is answered by somebody who implements the method, and every publication reaches everybody who
 //! wants it. With users, rules come and go too, and nothing is sent to a component that its rules forbid at that moment.
-//!
-//! `QUEEN_SIM_SEED` runs a single seed, `QUEEN_SIM_RUNS` sets the number of seeds.
 
 mod component;
 mod directed;
@@ -19,18 +17,10 @@ use world::World;
 
 #[test]
 fn meshes_with_users_send_nothing_forbidden_and_recover_when_the_rules_are_gone() {
-    for seed in seeds(20, 300) {
-        if std::panic::catch_unwind(|| World::with_users(seed).run()).is_err() {
-            panic!("reproduce with QUEEN_SIM_SEED={seed}");
-        }
-    }
+    seeds(20).for_each(|seed| World::with_users(seed).run());
 }
 
 #[test]
 fn meshes_keep_their_promises() {
-    for seed in seeds(20, 300) {
-        if std::panic::catch_unwind(|| World::new(seed).run()).is_err() {
-            panic!("reproduce with QUEEN_SIM_SEED={seed}");
-        }
-    }
+    seeds(20).for_each(|seed| World::new(seed).run());
 }

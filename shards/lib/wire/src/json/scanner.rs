@@ -643,7 +643,7 @@ mod tests {
     fn blocks_change_no_verdict_and_no_offset() {
         const STRAY: &[u8] = b"{}[],:\"\\ \t019-+.eEtn;\x7f";
         let mut long_and_valid = 0;
-        for seed in queen_testing::seeds(20_000, 3_000_000) {
+        for seed in queen_testing::seeds(20_000) {
             let (mut random, mut text) = (Random::new(seed), Vec::new());
             append_value(&mut random, 4, &mut text);
             let outer = random.pick(&[0, 0, 1, 60]);

@@ -10,7 +10,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
-use queen_testing::{Random, short_or_long};
+use queen_testing::{Random, seeds};
 use queen_wire::http::{HttpError, Limits};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -107,9 +107,9 @@ fn our_verdict(bytes: &[u8]) -> Result<Verdict, HttpError> {
 #[test]
 fn hyper_reaches_the_same_verdict_except_for_the_table() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
-    let (mut served, mut refused) = (0, 0);
-    let cases = short_or_long(2_000, 20_000);
-    for seed in 0..cases {
+    let (mut cases, mut served, mut refused) = (0, 0, 0);
+    for seed in seeds(2_000) {
+        cases += 1;
         let bytes = request(&mut Random::new(seed));
         let theirs = runtime.block_on(hyper_verdict(&bytes));
         let text = String::from_utf8_lossy(&bytes);

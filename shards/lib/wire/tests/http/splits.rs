@@ -1,6 +1,6 @@
 //! It does not matter how a connection's bytes are split into reads.
 
-use queen_testing::{Random, short_or_long};
+use queen_testing::{Random, seeds};
 use queen_wire::http::Limits;
 
 use crate::connection::read_in_pieces;
@@ -8,8 +8,7 @@ use crate::generator::{cuts, request};
 
 #[test]
 fn any_split_gives_the_same_requests_and_errors() {
-    let cases = short_or_long(2_000, 20_000);
-    for seed in 0..cases {
+    for seed in seeds(2_000) {
         let mut random = Random::new(seed);
         let mut bytes = Vec::new();
         for _ in 0..=random.below(3) {

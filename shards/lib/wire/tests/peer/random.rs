@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use queen_testing::{Random, short_or_long};
+use queen_testing::{Random, seeds};
 use queen_wire::peer::{Accepted, AcceptedEvent, Answer, Dialing, DialingEvent, Limits, Read};
 
 use crate::{
@@ -222,15 +222,12 @@ fn run(seed: u64) {
 
 #[test]
 fn everything_ends_once_wherever_a_connection_breaks() {
-    for seed in 0..short_or_long(60, 500) {
-        let outcome = std::panic::catch_unwind(|| run(seed));
-        assert!(outcome.is_ok(), "seed {seed}");
-    }
+    seeds(60).for_each(run);
 }
 
 #[test]
 fn a_link_that_stays_up_leaves_nothing_open() {
-    for seed in 1_000..short_or_long(1_006, 1_050) {
+    for seed in seeds(6) {
         let (mut random, mut world) = (Random::new(seed), World::new());
         for step in 0..2_000 {
             match random.below(6) {

@@ -25,7 +25,6 @@ use self::{
 };
 use crate::{
     cluster::{Cluster, QUEUE_ID, SECOND_US, Setup},
-    for_seeds,
     store::visibility,
 };
 
@@ -209,11 +208,12 @@ impl World {
 
 #[test]
 fn readers_of_a_compacted_partition_build_the_table_of_the_model() {
-    let totals: Totals = for_seeds(seeds(2, 15), |seed| {
+    let run = |seed| {
         let mut world = World::new(seed);
         (0..STEPS).for_each(|_| world.step());
         world.finish()
-    });
+    };
+    let totals: Totals = seeds(2).map(run).sum();
     let Totals { keys_checked, holes_passed, acks_of_removed, rows_merged, aborts } = totals;
     let has_all = [keys_checked, holes_passed, acks_of_removed, rows_merged, aborts].iter().all(|&count| count > 0);
     assert!(has_all || is_one_seed(), "{totals:?}");

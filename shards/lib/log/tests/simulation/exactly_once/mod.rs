@@ -23,7 +23,7 @@ use queen_model::{
     request::{PushPart, PushRequest, Request},
     retention::RecordDeletion,
 };
-use queen_testing::{is_one_seed, seeds};
+use queen_testing::{is_one_seed, seeds, spare_seeds};
 
 use self::{
     events::{Event, Events},
@@ -34,7 +34,6 @@ use self::{
 use crate::{
     clients::TENANT,
     cluster::{Cluster, QUEUE, QUEUE_ID, SECOND_US, Setup, partition},
-    for_seeds,
 };
 
 const PARTITIONS: usize = 3;
@@ -233,7 +232,6 @@ impl World {
     }
 }
 
-/// A million steps in the long form. `./test --full simulation` runs fifty times as many.
 #[test]
 fn readers_get_each_committed_transaction_whole_and_nothing_else_and_none_stays_open() {
     let run = |seed| {
@@ -241,12 +239,11 @@ fn readers_get_each_committed_transaction_whole_and_nothing_else_and_none_stays_
         (0..STEPS).for_each(|_| world.step());
         world.finish()
     };
-    let seeds = seeds(4, 200);
-    let mut events: Events = for_seeds(seeds.clone(), run);
+    let mut events: Events = seeds(4).map(run).sum();
     // A few runs may lack one of the rare events.
-    for seed in seeds.end..seeds.end + 20 {
-        if !events.missing().is_empty() && !is_one_seed() {
-            events = [events, for_seeds(seed..seed + 1, run)].into_iter().sum();
+    for seed in spare_seeds(5..25) {
+        if !events.missing().is_empty() {
+            events = [events, run(seed)].into_iter().sum();
         }
     }
     println!("{events:#?}");
@@ -256,13 +253,14 @@ fn readers_get_each_committed_transaction_whole_and_nothing_else_and_none_stays_
 
 #[test]
 fn transactions_with_direct_writes_stay_whole_and_their_markers_in_the_database() {
-    let direct_batches: usize = for_seeds(seeds(3, 100), |seed| {
+    let run = |seed| {
         let mut world = World::new(seed);
         world.scene.cluster.use_direct_writes();
         (0..STEPS).for_each(|_| world.step());
         let direct_batches = world.scene.cluster.store.direct_batches;
         world.finish();
         direct_batches
-    });
+    };
+    let direct_batches: usize = seeds(3).map(run).sum();
     assert!(direct_batches > 0 || is_one_seed(), "no batch was direct");
 }

@@ -26,7 +26,6 @@ use crate::{
         compactor::Compactor,
         writers::{PRODUCERS, Writers, end_transaction},
     },
-    for_seeds,
     store::visibility,
 };
 
@@ -216,10 +215,11 @@ fn purge(cluster: &mut Cluster, at: usize, index: usize) {
 
 #[test]
 fn no_message_has_two_leases_returns_after_its_ack_or_vanishes() {
-    let events: Events = for_seeds(seeds(8, 300), |seed| {
+    let run = |seed| {
         let mut world = World::new(seed);
         (0..STEPS).for_each(|_| world.step());
         world.finish()
-    });
+    };
+    let events: Events = seeds(8).map(run).sum();
     assert!(events.0.len() == EVENTS || is_one_seed(), "only {events:?}");
 }
