@@ -271,9 +271,10 @@ fn imports_within_a_crate_point_down() {
 /// So no handler imports `dispatch` or the connection's loop, and what they share imports neither side.
 #[test]
 fn imports_within_http_point_down() {
-    let (ranks, mut found) = (Layers::new(HTTP, "").ranks, Vec::new());
+    let (ranks, mut found, mut checked) = (Layers::new(HTTP, "").ranks, Vec::new(), 0);
     for_each_module("shards/data/src", |file, module, source| {
         let ["http", own, ..] = module else { return };
+        checked += 1;
         let rank = ranks.get(*own).unwrap_or_else(|| panic!("module http::{own} has no layer in this test"));
         for (line, path) in Imports::of(module, source).paths {
             if let [root, http, used, ..] = &path[..]
@@ -284,6 +285,7 @@ fn imports_within_http_point_down() {
             }
         }
     });
+    assert!(checked > 0, "the module http has moved");
     assert!(found.is_empty(), "imports that point up:\n{}", found.join("\n"));
 }
 

@@ -103,6 +103,6 @@ fn other_writes_whose_sync_fails_are_told_the_same() {
     ] {
         let answer = client.request(method, path, body.to_string().as_bytes());
         assert_in_doubt(&answer);
-        assert!(!answer.text().contains("nothing was changed"), "{}", answer.text());
+        assert!(!answer.text().to_lowercase().contains("nothing was"), "{}", answer.text());
     }
 }

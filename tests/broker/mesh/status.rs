@@ -29,12 +29,13 @@ fn brokers_list_each_other_with_their_message_counts() {
     for broker in &cluster.brokers {
         let stats = wait_for_stats(broker, "heartbeats", |stats| {
             let servers = stats["servers"].as_array().expect("servers");
-            servers.iter().all(|server| server["messages_received"].as_u64() >= Some(2))
+            servers.iter().filter(|server| server["messages_received"].as_u64() >= Some(2)).count() == 2
         });
         assert_eq!((&stats["enabled"], &stats["transport"]), (&json!(true), &json!("tcp-mesh")));
         assert_eq!((&stats["peer_count"], &stats["servers_alive"]), (&json!(2), &json!(2)));
         assert_eq!((&stats["servers_dead"], &stats["eph_members"]), (&json!(0), &json!(3)));
         assert_eq!((&stats["handshake_failures"], &stats["messages_dropped"]), (&json!(0), &json!(0)));
+        assert_eq!(stats["peers"].as_array().map(Vec::len), Some(2));
         for peer in stats["peers"].as_array().expect("peers") {
             assert_eq!((&peer["connected"], &peer["resolved_ip"]), (&json!(true), &json!("127.0.0.1")));
             assert!(peer["server_id"].as_str().expect("its id").starts_with("queen-"));

@@ -27,7 +27,7 @@ fn start_wide() -> (Listener, Client) {
 #[track_caller]
 fn assert_polls_were_short(listener: Listener) {
     drop(listener);
-    for polls in rt::long_polls().filter(|polls| polls.thread == "kafka-test") {
+    for polls in rt::long_polls().filter(|polls| polls.thread == super::listener::THREAD) {
         assert!(polls.largest_units.load(Ordering::Relaxed) <= POLL_UNITS_MAX, "{polls:?}");
     }
 }

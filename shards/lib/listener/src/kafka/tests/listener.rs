@@ -32,6 +32,8 @@ use crate::{
 
 pub(super) const SHARDS: usize = 2;
 
+pub(super) const THREAD: &str = "kafka-test";
+
 const BUDGET_BYTES: u64 = 64 << 20;
 
 /// A running listener. It stops when it is dropped.
@@ -64,7 +66,7 @@ impl Listener {
             let _dropped = stopped.await;
             port.close().await;
         };
-        let executor = Executor::spawn("kafka-test", ExecutorOptions::default(), serve).expect("an executor");
+        let executor = Executor::spawn(THREAD, ExecutorOptions::default(), serve).expect("an executor");
         is_listening.recv_timeout(TIMEOUT).expect("the listener starts");
         Self { storage, port, running: Some((stop, executor)) }
     }
