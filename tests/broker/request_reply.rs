@@ -3,7 +3,7 @@
 //! at once. Queue names differ in every round, so that both shards own some of them.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::common::{self, Broker, Connection, Random, Response, eventually, request, unique};
 use queen_testing::{share, short_or_long};

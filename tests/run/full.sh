@@ -187,7 +187,9 @@ is_of_part() {
 }
 
 is_plain_end_to_end() { [[ $path == tests/broker/* && -z $reason ]]; }
-is_on_glommio() { [[ $reason != *"--full" || $reason == *glommio* ]] && [[ " ${NOT_ON_GLOMMIO[*]} " != *" $name "* ]]; }
+is_on_glommio() {
+    [[ $path == tests/broker/* && ($reason != *--full || $reason == *glommio*) && " ${NOT_ON_GLOMMIO[*]} " != *" $name "* ]]
+}
 is_on_sqlite() { [[ $path == shards/store/tests/backends/* && $name == *sqlite* ]]; }
 is_crowd() { [[ $path == */crowd/ ]]; }
 is_timed() { [[ $path =~ ^tests/broker/(neighbours|parked|database/standby)/ ]]; }
@@ -247,10 +249,11 @@ prepare_runtime() {
         cargo clippy -p queen-runtime --all-targets --features glommio -- -D warnings
         cargo test -p queen-runtime --features glommio --lib --test rt
         programs=()
-        build_rust basic test --no-run --features glommio --test broker
+        build_rust basic test --no-run --features glommio --test broker --test backends
         printf 'left out on glommio: %s\n' "${NOT_ON_GLOMMIO[@]}"
         # Each test is a group, so that all run.
         add_rust " on glommio" "$short" is_on_glommio 3>&1 | awk -F '\t' -v OFS='\t' '{ $1 = $2 } 1' >&3
+        add_rust " on glommio" "$short" is_on_sqlite
     )
     add_rust " with pauses" "$short QUEEN_TEST_BUDGET=1" is_plain_end_to_end
     add_rust " with 64 shards" "$short QUEEN_DATA_SHARDS=64" is_plain_end_to_end

@@ -64,7 +64,10 @@ need_python() {
     "$PYTHON" -c "$works" 2>/dev/null && return
     say "installing ${PYTHON_PACKAGES[*]} below target/"
     rm -rf "$TARGET/python"
-    python3 -m venv "$TARGET/python"
+    # A distribution builds its Python with a profile. One that pyenv has built takes a third longer.
+    local python=/usr/bin/python3
+    $python -c "import ensurepip, sys; sys.exit(sys.version_info < (3, $PYTHON_MINOR_MIN))" 2>/dev/null || python=python3
+    $python -m venv "$TARGET/python"
     "$PYTHON" -m pip install --quiet --no-compile --disable-pip-version-check "${PYTHON_PACKAGES[@]}" ||
         fail "pip could not install ${PYTHON_PACKAGES[*]}"
     "$PYTHON" -c "$works" || fail "the published client does not import"
@@ -106,6 +109,9 @@ shorten_path() {
     mkdir -p "$links"
     if [[ -x $psql ]]; then ln -sf "$psql" "$links/psql"; fi
     PATH="$links:$TARGET/python/bin:$PATH"
+    # Or each of them would compile its modules again.
+    unset PYTHONDONTWRITEBYTECODE
+    export PYTHONPYCACHEPREFIX="$TARGET/python/cache"
 }
 
 need_engine() {

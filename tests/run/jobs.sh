@@ -11,11 +11,14 @@ readonly CLOSING_LINE='^(test result: |live client: |=+ [0-9])'
 
 # The running jobs, by process id.
 declare -A job_titles=() job_logs=() job_starts_s=()
-passed=0 failed=0 failures=() left_out=()
+passed=0 failed=0 failures=() left_out=() times=()
 
 begin_jobs() {
     logs=$(mktemp -d -t queen-test-logs.XXXXXX)
     progress_at_s=$SECONDS
+    mkfifo "$logs/never"
+    exec {never}<>"$logs/never"
+    rm "$logs/never"
     trap stop_jobs EXIT
     trap 'exit 130' INT
     trap 'exit 143' TERM HUP
@@ -30,7 +33,8 @@ job() {
     set -m
     (
         set +m
-        "${@:2}"
+        TIMEFORMAT='CPU: %0U + %0S'
+        time "${@:2}"
     ) >"$log" 2>&1 &
     set +m
     job_titles[$!]=$1 job_logs[$!]=$log job_starts_s[$!]=$SECONDS
@@ -43,6 +47,10 @@ wait_for_jobs() {
 # Waits for all jobs and prints the result. Fails if a test has, or if none ran.
 end_jobs() {
     wait_for_jobs
+    if ((${#times[@]} > 0)); then
+        say "where the time went; jobs run side by side, and their CPU time leaves PostgreSQL out"
+        printf '%s\n' "${times[@]}" | sort -rn
+    fi
     if ((${#left_out[@]} > 0)); then
         say "left out"
         printf '%s\n' "${left_out[@]}"
@@ -68,7 +76,8 @@ stop_jobs() {
 
 watch_jobs() {
     local pid
-    sleep 0.1
+    # As `sleep`, without a process each time.
+    read -rt 0.1 -u "$never" || true
     for pid in "${!job_titles[@]}"; do
         kill -0 "$pid" 2>/dev/null || finish_job "$pid"
     done
@@ -102,7 +111,11 @@ finish_job() {
     kill -KILL -- "-$1" 2>/dev/null || true
     unset "job_titles[$1]" "job_logs[$1]" "job_starts_s[$1]"
 
-    local good bad unable skipped
+    local good bad unable skipped cpu_s
+    if ((took_s >= 10)); then
+        cpu_s=$(sed -n 's/^CPU: //p' "$log" | tail -n 1)
+        times+=("$(printf '%5d s, %4d s of CPU: %s' "$took_s" "$((cpu_s))" "$title")")
+    fi
     good=$(count passed "$log")
     if ((status == 0 && good == 0)); then
         # A command that counts no tests is one. One that counts them has to run some.
@@ -116,6 +129,8 @@ finish_job() {
     passed=$((passed + good))
     if ((status == 0)); then
         printf 'ok     %s: %d passed, %d s\n' "$title" "$good" "$took_s"
+        # Of the linters' stages, and of Python's slowest files.
+        sed -En 's/^(--|time:) /         /p' "$log" | sed -n 1,12p
         return
     fi
 

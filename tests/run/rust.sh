@@ -40,7 +40,7 @@ list_with_reasons() {
         sed -En 's/ignored$/ignored, without a reason/; s/^test ([^ ]*) .*\.\.\. ignored, /\1 /p'
 }
 
-# rust_jobs TIER: starts a job for each program that has wanted tests of this tier.
+# rust_jobs TIER WRAPPER...: starts a job for each program that has wanted tests of this tier.
 rust_jobs() {
     local tier=$1 entry source package program program_tier
     for entry in "${programs[@]}"; do
@@ -65,7 +65,7 @@ rust_jobs() {
         done < <(list_with_reasons "$program")
         ((${#chosen[@]} > 0)) || continue
         if [[ $tier == rest ]]; then flags=(--include-ignored); fi
-        job "$source${flags:+ (--all)}" env -C "$package" "$program" "${flags[@]}" --test-threads 4 --exact "${chosen[@]}"
+        job "$source${flags:+ (--all)}" "${@:2}" env -C "$package" "$program" "${flags[@]}" --test-threads 4 --exact "${chosen[@]}"
     done
 }
 

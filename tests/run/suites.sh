@@ -23,15 +23,12 @@ run_tests() {
 
     say "tests"
     begin_jobs
-    if has_tier crates; then crate_jobs; fi
     if has_tier rest; then rest_jobs; fi
     if has_tier basic; then basic_jobs; fi
-    # Last, because it holds Cargo's lock. At a low priority, it takes the time in which tests wait.
-    if has_tier lints; then job "lints" nice -n 10 .ci/lint; fi
     note_ignored
     has_tier crates || left_out+=("simulations, fuzzing, the store's suite and the other tests of crates and tools: ./test --all")
     has_tier rest || left_out+=("the published clients of HTTP, Rembus and Kafka, the examples, the other pages, and loom: ./test --all")
-    left_out+=("the long forms of fuzzing, simulations, faults and upgrades: ./test --full PART; ./test --list has the parts")
+    left_out+=("the long forms of fuzzing, simulations, faults and upgrades: ./test --full")
     end_jobs
 }
 
@@ -58,18 +55,19 @@ basic_jobs() {
     rust_jobs basic
 }
 
-crate_jobs() {
-    local jobs_max=$((jobs_max + 1))
-    rust_jobs crates
-    wait_for_jobs
-}
-
 rest_jobs() {
-    # Some of these give up after a few seconds, so they get no neighbour but one at the lowest priority.
+    local jobs_max=$((jobs_max + 1))
+    # Some of these give up after a few seconds, so their neighbours have the lowest priority.
     wanted_job tests/live_client "the published Rust client's own tests, on SQLite" tests/live_client "$QUEEN_BIN" --store sqlite
     wanted_job shards/lib/fabric/ "loom: the ring and the sleep handshake in every order" check_with_loom
+    rust_jobs crates nice -n 19
+    wanted_job docs/ "examples in comments" nice -n 19 cargo test --workspace --locked --doc --no-fail-fast
+    # Compiles them once, and not in each worker.
+    job "collecting tests/python" nice -n 19 "$PYTHON" -m pytest -qq -p no:cacheprovider --collect-only tests/python
     wait_for_jobs
 
+    # It holds Cargo's lock, which nothing needs from here on.
+    if has_tier lints; then job "lints" nice -n 3 .ci/lint; fi
     local file files=()
     for file in tests/python/test_*.py tests/python/*/test_*.py; do
         if is_wanted "$file"; then files+=("$file"); fi
@@ -80,7 +78,6 @@ rest_jobs() {
     wanted_job tests/durability/ "durable queues with connections that are cut" durability terminate --cuts 50
     wanted_job tests/durability/ "durable queues at two brokers" durability two-brokers --seconds 10 --clocks-apart 3600
     wanted_job docs/ "tests/docs" python_tests -vv -rfEs tests/docs
-    wanted_job docs/ "examples in comments" cargo test --workspace --locked --doc --no-fail-fast
     wanted_job examples/ "examples: Python, JavaScript and Rust" run_examples
     wanted_job perf/ "the arithmetic of the comparisons" python3 -m unittest discover -q -s perf
 }

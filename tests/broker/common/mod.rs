@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// For a test whose numbers depend on that of the shards, which `./test --full shards` raises otherwise.
+/// For a test whose numbers depend on that of the shards, which `./test --full runtime` raises otherwise.
 pub const TWO_SHARDS: (&str, &str) = ("QUEEN_DATA_SHARDS", "2");
 
 /// Raises the open-file limit of this process to its hard limit, and returns how many of `count` files that allows. Tests
@@ -37,7 +37,7 @@ fn raise_open_file_limit() -> Option<u64> {
     maximum
 }
 
-/// Whether bounds on time are enforced. `./test --full timed` does that, for the modules that `full_timed` names.
+/// Whether bounds on time are enforced. `./test --full timed` does that, for the modules that tests/run/full.sh names.
 pub fn is_timed() -> bool {
     std::env::var_os("QUEEN_TEST_TIMED").is_some()
 }

@@ -1,9 +1,6 @@
 //! Transactions of two brokers on one database that write the same rows.
 
-use std::{
-    thread,
-    time::{Duration, Instant},
-};
+use std::{thread, time::Instant};
 
 use queen_testing::share;
 use serde_json::{Value, json};

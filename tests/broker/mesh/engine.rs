@@ -1,4 +1,4 @@
-//! A published queen-engine as a peer. Both sides understand each other's frames. `./test --full answers` installs one
+//! A published queen-engine as a peer. Both sides understand each other's frames. `./test --full cluster` installs one
 //! and passes its path in QUEEN_ENGINE.
 
 use std::{
@@ -26,7 +26,7 @@ impl Engine {
     /// Starts an engine on its own database. It accepts peers on `mesh_port` and connects to `peer`.
     fn start(mesh_port: u16, peer: u16, secret: &str) -> Self {
         let program =
-            std::env::var_os("QUEEN_ENGINE").expect("QUEEN_ENGINE names the program: see ./test --full answers");
+            std::env::var_os("QUEEN_ENGINE").expect("QUEEN_ENGINE names the program: see ./test --full cluster");
         let url = database();
         // postgres://user:password@host:port/database
         let parts: Vec<_> = url["postgres://".len()..].split([':', '@', '/']).collect();
