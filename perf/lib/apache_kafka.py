@@ -6,12 +6,11 @@ MirrorMaker 2.
 
 import base64
 import pathlib
-import signal
 import subprocess
 import tempfile
 import uuid
 
-from .children import HOST, Child, Failed, free_port
+from .harness.children import HOST, Child, Failed, free_port
 from .need import need_commands, target_dir
 
 VERSION = "4.1.1"
@@ -96,15 +95,14 @@ class ApacheKafka(Child):
         self.address = f"{HOST}:{self.port}"
         self._scratch = tempfile.TemporaryDirectory(prefix="kafka-")
         super().__init__("Apache Kafka", self._format_storage(properties or {}), cpu=cpu)
-        try:
-            self.wait_until(lambda: "Kafka Server started" in self.output_text())
-        except BaseException:
-            self.stop()
-            raise
+        self.wait_until_started()
 
-    def stop(self, with_signal=signal.SIGKILL):
+    def wait_until_started(self):
+        self.wait_until_ready(lambda: "Kafka Server started" in self.output_text())
+
+    def close(self):
         """Kills it and deletes its data."""
-        super().stop(with_signal)
+        self.kill()
         self._scratch.cleanup()
 
     def _format_storage(self, properties):

@@ -1,12 +1,11 @@
 """Starts the broker and the floor, and records the answers that the floor gives in place of the broker."""
 
 import json
-import os
 import re
 import socket
-from typing import Any
 
-from .children import HOST, Child, Failed, answers
+from .harness.broker import Broker, local_settings
+from .harness.children import HOST, Child, Failed, answers
 
 # Far above what a run keeps, so that the limits play no part. Queues that nobody reads are bounded when declared.
 LIMITS = {
@@ -23,33 +22,13 @@ MESSAGE = '{"payload":"' + "x" * 254 + '"}'
 PUSH_QUEUE = {"maxLength": 10000, "policy": "dropOldest"}
 
 
-def environment(**settings):
-    """The environment of this process, with only these settings for the broker."""
-    of_brokers = ("QUEEN_", "PG_", "DATABASE_URL", "DB_POOL_SIZE", "JWT_")
-    kept = {name: value for name, value in os.environ.items() if not name.startswith(of_brokers)}
-    return kept | settings
-
-
-def local_settings(data_dir: object, port: int = 0) -> dict[str, str]:
-    """What every measured broker has. With port 0 it picks a free one."""
-    # The broker logs next to nothing after its start.
-    return {"PORT": str(port), "QUEEN_BIND_ADDR": HOST, "QUEEN_DATA_DIR": str(data_dir), "LOG_LEVEL": "info"}
-
-
-def kafka_settings(port: int) -> dict[str, str]:
-    address = f"{HOST}:{port}"
-    return {"QUEEN_KAFKA": "true", "QUEEN_KAFKA_ADDR": address, "QUEEN_KAFKA_ADVERTISED_ADDR": address}
-
-
-def launch(name: str, binary: object, settings: dict[str, str], cpu: "int | str | None" = None) -> Any:
-    """Starts a broker, and returns its `Child` once it listens, for Kafka too. `cpu` confines all its threads."""
-    broker = listening(Child(name, [binary], environment(**settings), cpu))
+def launch(name: str, binary: object, settings: dict[str, str], cpu: "int | str | None" = None) -> Broker:
+    """Starts a broker, and returns it once it listens, for Kafka too. `cpu` confines all its threads."""
+    broker = Broker(name, [binary], settings, cpu)
+    broker.start()
+    broker.port = broker.wait_for_port()
     if settings.get("QUEEN_KAFKA") == "true":
-        try:
-            broker.wait_until(lambda: answers(int(settings["QUEEN_KAFKA_ADDR"].rpartition(":")[2])))
-        except BaseException:
-            broker.stop()
-            raise
+        broker.wait_until_ready(lambda: answers(int(settings["QUEEN_KAFKA_ADDR"].rpartition(":")[2])))
     return broker
 
 
@@ -61,18 +40,9 @@ def start_broker(binary, data_dir, data_cpus, store=None, spin_us=None):
 
 def start_floor(binary, *arguments):
     """Starts the floor on a free port."""
-    return listening(Child("the floor", [binary, "--port", "0", *arguments]))
-
-
-def listening(server):
-    """Waits until the server logs its address, and stores the port."""
-    try:
-        found = server.wait_until(lambda: re.search(r"listening on \S+:(\d+)", server.output_text()))
-    except BaseException:
-        server.stop()
-        raise
-    server.port = int(found.group(1))
-    return server
+    floor = Child("the floor", [binary, "--port", "0", *arguments])
+    floor.port = floor.wait_for_port()
+    return floor
 
 
 def exchange(port, method, path, body=""):

@@ -11,7 +11,7 @@ import pathlib
 import subprocess
 import time
 
-from .children import Child, Failed
+from .harness.children import Child, Failed, Process
 from .need import installed_python, target_dir
 from .place import ROOT
 
@@ -39,7 +39,7 @@ def rust_program(given: str | None) -> list[str]:
     return [str(target / "release" / "calls")]
 
 
-def call(program: list[str], server: Child, url: str, in_flight: int, seconds: float, cpu: int | None) -> dict[str, object]:
+def call(program: list[str], server: Process, url: str, in_flight: int, seconds: float, cpu: int | None) -> dict[str, object]:
     """Runs a worker and a caller, both on `cpu` if it is given, and returns the measurement."""
     client = [*program, "nats" if url.startswith("nats:") else "queen"]
     with Child("the worker", [*client, "serve", url], cpu=cpu) as worker:

@@ -5,21 +5,21 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import pathlib
-import socket
 import statistics
 import threading
 import time
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
-from .children import HOST, Failed
-from .cluster.brokers import planned, started
-from .cluster.database import Database, url_at
+from .cluster.brokers import Member, planned, started
 from .cluster.load import FAULTS, Load, target
-from .cluster.relay import READ_BYTES, Relay, shut
 from .cluster.row import Bench, Measured
-from .kafka_servers import process_cpu_s, stat_fields
+from .harness.children import HOST, Failed, stat_fields
+from .harness.postgres import url_at
+from .harness.relay import Connection, Relay
+from .kafka_servers import process_cpu_s
 from .seaweed import Seaweed
 
 MB = 1e6
@@ -36,19 +36,16 @@ BUCKET_DELAY_S = 0.2
 class NarrowLink(Relay):
     """The requests of all connections share `LINK_BYTES_PER_S`, in the order of their arrival."""
 
-    def __init__(self, running: contextlib.ExitStack, server_port: int) -> None:
+    def __init__(self, server_port: int) -> None:
         self._lock, self._free_at_s = threading.Lock(), 0.0
-        super().__init__(running, server_port)
+        super().__init__(server_port)
 
-    def _pass_requests(self, client: socket.socket, server: socket.socket) -> None:
-        with contextlib.suppress(OSError):
-            while data := client.recv(READ_BYTES):
-                with self._lock:
-                    now_s = time.monotonic()
-                    arrival_s = self._free_at_s = max(self._free_at_s, now_s) + len(data) / LINK_BYTES_PER_S
-                time.sleep(arrival_s - now_s)
-                server.sendall(data)
-        shut(client, server)
+    def send_request(self, connection: Connection, data: bytes) -> None:
+        with self._lock:
+            now_s = time.monotonic()
+            arrival_s = self._free_at_s = max(self._free_at_s, now_s) + len(data) / LINK_BYTES_PER_S
+        time.sleep(arrival_s - now_s)
+        super().send_request(connection, data)
 
 
 class Usage(NamedTuple):
@@ -75,19 +72,23 @@ def report_of(load: Load) -> Any:
     return report
 
 
-class Site:
+def is_tiering(broker: Member) -> bool:
+    return broker.call("/status")["tier"]["phase"] in ("moving", "following")
+
+
+class DirectCluster:
     """Brokers on one PostgreSQL and one bucket. Nothing gets old enough for the mover."""
 
     def __init__(self, bench: Bench, bucket: Seaweed, *, brokers: int = 1, is_narrow: bool = False, bucket_delay_s: float = 0) -> None:
-        self._bench, self._database = bench, Database(bench)
-        port = NarrowLink(bench.running, self._database.port).port if is_narrow else self._database.port
+        self._bench, self._database = bench, bench.database()
+        port = bench.running.enter_context(NarrowLink(self._database.port)).port if is_narrow else self._database.port
         settings = bucket.settings() | {"DATABASE_URL": url_at(port)}
         if bucket_delay_s:
-            settings["QUEEN_TIER_ENDPOINT"] = f"http://{HOST}:{Relay(bench.running, bucket.port, bucket_delay_s).port}"
+            settings["QUEEN_TIER_ENDPOINT"] = f"http://{HOST}:{bench.relay(bucket.port, bucket_delay_s).port}"
         self.brokers = started(planned(bench, brokers, **settings))
         for broker in self.brokers:
-            broker.child.wait_until(lambda broker=broker: broker.metric("queen_kafka_nodes") == brokers)
-            broker.child.wait_until(lambda broker=broker: broker.call("/status")["tier"]["phase"] in ("moving", "following"))
+            broker.wait_for_kafka_nodes(brokers)
+            broker.wait_until(functools.partial(is_tiering, broker))
 
     def metric(self, name: str) -> float:
         return sum(broker.metric(name) for broker in self.brokers)
@@ -95,7 +96,7 @@ class Site:
     def fallbacks(self) -> Measured:
         """The proof that direct writes were measured."""
         if not self.metric("queen_tier_direct_uploads_total"):
-            raise Failed(f"no batch went to the bucket:\n{self.brokers[0].child.output_text()[-2000:]}")
+            raise Failed(f"no batch went to the bucket:\n{self.brokers[0].output_text()[-2000:]}")
         return Measured("batches that fell back to the database meanwhile", self.metric("queen_tier_direct_fallbacks_total"), at_most=0)
 
     @contextlib.contextmanager
@@ -122,10 +123,10 @@ class Site:
             return float(report_of(probe)["latency_us"]["p99"]) / 1e3
 
     def _usage(self) -> Usage:
-        wal_bytes = int(self._database.query("SELECT pg_current_wal_insert_lsn() - '0/0'"))
+        wal_bytes = int(self._database.run("SELECT pg_current_wal_insert_lsn() - '0/0'"))
         stored_bytes = self.metric("queen_kafka_produced_bytes_total")
-        brokers_cpu_s = sum(process_cpu_s(broker.child.pid) for broker in self.brokers)
-        return Usage(time.monotonic(), stored_bytes, wal_bytes, family_cpu_s(self._database.pid), brokers_cpu_s)
+        brokers_cpu_s = sum(process_cpu_s(broker.pid) for broker in self.brokers)
+        return Usage(time.monotonic(), stored_bytes, wal_bytes, family_cpu_s(self._database.server.pid), brokers_cpu_s)
 
 
 def family_cpu_s(parent: int) -> float:
@@ -147,7 +148,7 @@ def compared_p99(bench: Bench, sides: dict[str, Callable[[], float]], ratio_max:
 
 
 def three_brokers(bench: Bench, bucket: Seaweed) -> Iterator[Measured]:
-    site = Site(bench, bucket, brokers=3)
+    site = DirectCluster(bench, bucket, brokers=3)
     yield Measured("three brokers write one direct topic", site.peak(is_direct=True).mb_per_s, "MB/s")
     yield site.fallbacks()
     uploads = [broker.metric("queen_tier_direct_uploads_total") for broker in site.brokers]
@@ -157,7 +158,7 @@ def three_brokers(bench: Bench, bucket: Seaweed) -> Iterator[Measured]:
 
 def costs(bench: Bench, bucket: Seaweed) -> Iterator[Measured]:
     """Direct writes come first, so that they do not pay for the clean-up after the others."""
-    site = Site(bench, bucket)
+    site = DirectCluster(bench, bucket)
     direct, plain = site.peak(is_direct=True), site.peak(is_direct=False)
     for name, usage, wal_share_max in ("plain", plain, None), ("direct", direct, 0.01):
         yield Measured(f"{name}: peak in batches of 1 MB", usage.mb_per_s, "MB/s")
@@ -170,21 +171,21 @@ def costs(bench: Bench, bucket: Seaweed) -> Iterator[Measured]:
 
 
 def narrow_link(bench: Bench, bucket: Seaweed) -> Iterator[Measured]:
-    site = Site(bench, bucket, is_narrow=True)
+    site = DirectCluster(bench, bucket, is_narrow=True)
     yield Measured("direct: peak with a link of 5 MB/s to PostgreSQL", site.peak(is_direct=True).mb_per_s, "MB/s", at_least=25)
     yield site.fallbacks()
 
 
 def slow_bucket(bench: Bench, bucket: Seaweed) -> Iterator[Measured]:
     """At this rate, two uploads are under way at any time."""
-    site = Site(bench, bucket, bucket_delay_s=BUCKET_DELAY_S)
+    site = DirectCluster(bench, bucket, bucket_delay_s=BUCKET_DELAY_S)
     yield from compared_p99(bench, {"alone": site.push_p99_ms, "beside 10 MB/s in PUTs of 200 ms": lambda: site.push_p99_ms(10)}, 3)
     yield site.fallbacks()
 
 
 def neighbour(bench: Bench, bucket: Seaweed) -> Iterator[Measured]:
     """The bulk topic fits through the link, so its rate is the same on both sides."""
-    site = Site(bench, bucket, is_narrow=True)
+    site = DirectCluster(bench, bucket, is_narrow=True)
     sides = {
         "beside a plain topic of 4 MB/s, with a link of 5 MB/s to PostgreSQL": lambda: site.push_p99_ms(4, is_direct=False),
         "beside the same with direct writes": lambda: site.push_p99_ms(4),

@@ -16,7 +16,7 @@ import threading
 import time
 
 from .apache_kafka import java
-from .children import Child, Failed
+from .harness.children import Child, Failed
 from .kafka_servers import KAFKAS
 from .numbers import median
 
@@ -284,7 +284,7 @@ class Loads:
             with contextlib.ExitStack() as running:
                 for server in count * servers:
                     client = Child(f"the idle consumer of {server.name}", command(server))
-                    running.callback(client.stop, signal.SIGKILL)
+                    running.callback(client.kill)
                     client.wait_until(lambda: client.output_text().count("Reached end of topic") >= WIDE_PARTITIONS)
                 record_core_percent(figures, name, self.idle_windows)
         record_core_percent(figures, "watching_percent", self.idle_windows)

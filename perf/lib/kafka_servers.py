@@ -11,10 +11,11 @@ import time
 import urllib.request
 
 from .apache_kafka import VERSION, ApacheKafka
-from .broker import environment, kafka_settings, launch, local_settings
-from .children import HOST, TICKS_PER_S, Child, Failed, answers, free_port
+from .broker import launch
+from .harness.broker import address_settings, environment, kafka_settings, local_settings
+from .harness.children import HOST, TICKS_PER_S, Child, Failed, answers, free_port, stat_fields
 from .disk import DISK
-from .peers import Postgres
+from .harness.postgres import Postgres
 
 QUEENS = ("queen-sqlite", "queen-postgres")
 # The facade, in front of a broker on each database.
@@ -188,12 +189,11 @@ class Queen(Server):
         if name in CACHED:
             self.topic_configs = ("write.caching=true",)
         if name.endswith("-postgres"):
-            self.postgres = Postgres()
-            running.callback(self.postgres.stop)
+            self.postgres = running.enter_context(Postgres())
             self.directory = self.postgres.scratch
             self.settings |= self.postgres.settings("postgres")
         self._start()
-        running.callback(lambda: self.child.stop())
+        running.callback(lambda: self.child.close())
 
     def _start(self):
         self.child = launch(self.name, self.binary, self.settings)
@@ -212,7 +212,7 @@ class Queen(Server):
 
     def drop_caches(self):
         """Also restarts the broker, which has a cache of its own."""
-        self.child.stop()
+        self.child.close()
         self._start()
         super().drop_caches()
 
@@ -223,7 +223,7 @@ class Facade(Queen):
     facade = None
 
     def __init__(self, name, binary, running):
-        running.callback(lambda: self.facade and self.facade.stop())
+        running.callback(lambda: self.facade and self.facade.close())
         super().__init__(name, binary, running)
 
     @property
@@ -232,11 +232,10 @@ class Facade(Queen):
 
     def _start(self):
         if self.facade:
-            self.facade.stop()
+            self.facade.close()
         of_broker = {name: value for name, value in self.settings.items() if not name.startswith("QUEEN_KAFKA")}
         self.child = launch(f"the broker of {self.name}", self.binary, of_broker)
-        settings = {name: self.settings[name] for name in ("QUEEN_KAFKA_ADDR", "QUEEN_KAFKA_ADVERTISED_ADDR", "LOG_LEVEL")}
-        settings["QUEEN_URL"] = f"http://{HOST}:{self.child.port}"
+        settings = address_settings(self.port) | {"QUEEN_URL": f"http://{HOST}:{self.child.port}"}
         self.facade = Child(self.name, [pathlib.Path(self.binary).with_name("queen-kafka")], environment(**settings))
         self.facade.wait_until(lambda: answers(self.port))
 
@@ -245,11 +244,6 @@ class Facade(Queen):
 
     def check_s(self):
         return None
-
-
-def stat_fields(pid):
-    """The fields of /proc/PID/stat that follow the name."""
-    return pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
 
 
 def process_cpu_s(pid):

@@ -7,7 +7,7 @@ import subprocess
 import sys
 import tempfile
 
-from .children import Failed
+from .harness.children import Failed
 from .place import ROOT
 
 

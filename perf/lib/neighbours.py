@@ -15,8 +15,8 @@ import threading
 import time
 from collections.abc import Iterator
 
-from .broker import kafka_settings
-from .children import HOST, Failed
+from .harness.broker import kafka_settings
+from .harness.children import HOST, Failed, free_port
 
 NEIGHBOURS = ("producer", "reader")
 
@@ -39,8 +39,7 @@ class Neighbour:
     def __init__(self, kind: str, loadgen: pathlib.Path) -> None:
         self.kind = kind
         self.loadgen = loadgen
-        with socket.create_server((HOST, 0)) as probe:
-            self.port: int = probe.getsockname()[1]
+        self.port = free_port()
         self.address = f"{HOST}:{self.port}"
 
     def settings(self) -> dict[str, str]:

@@ -3,20 +3,17 @@
 import contextlib
 import json
 import os
-import pathlib
-import shutil
-import signal
 import subprocess
 import tempfile
 
-from .broker import LIMITS, environment
-from .children import HOST, Child, Failed, answers, free_port
+from .broker import LIMITS
+from .harness.broker import environment
+from .harness.children import HOST, Child, answers, free_port
+from .harness.postgres import Postgres, postgres_programs
 from .need import (
-    install_debian, installed_crate, installed_go_program, installed_python, need_commands, target_dir,
+    installed_crate, installed_go_program, installed_python, need_commands, target_dir,
 )
 from .place import ROOT
-
-POSTGRES = ROOT / "tests" / "postgres"
 
 ENGINE_VERSION = "1.3.0"
 
@@ -106,7 +103,7 @@ class Peers:
 
     def close(self):
         if self.postgres:
-            self.postgres.stop()
+            self.postgres.close()
 
     def __enter__(self):
         return self
@@ -155,95 +152,10 @@ def start_rembus(python, cpu):
 
 def ready(server, port, question, answer):
     """Waits until the server answers, and stores its port."""
-    try:
-        server.wait_until(lambda: answers(port, question, answer))
-    except BaseException:
-        server.stop(signal.SIGKILL)
-        raise
+    server.wait_until_ready(lambda: answers(port, question, answer))
     server.port = port
     return server
 
 
 def first_line(command):
     return subprocess.run(command, capture_output=True, text=True).stdout.partition("\n")[0].strip()
-
-
-def postgres_programs():
-    """The directory of PostgreSQL's programs. Installs them if there are none."""
-    for attempt in range(2):
-        if found := first_line([POSTGRES, "bin"]):
-            return pathlib.Path(found)
-        if attempt == 0:
-            install_debian(["postgresql"])
-    raise Failed("cannot find PostgreSQL's initdb; run: apt-get install postgresql")
-
-
-def postgres_user():
-    """The user that tests/postgres runs the server as, if that is not the current one."""
-    return "postgres" if os.geteuid() == 0 else None
-
-
-class Postgres:
-    """A private PostgreSQL cluster. It listens on a socket in its own directory, syncs each commit, and is deleted at the
-    end. With `port` it also listens on loopback. With `primary`, which is a URL, it is a standby of that server."""
-
-    def __init__(self, *settings, port=None, primary=None):
-        self.port = port or 5432
-        self.user = postgres_user()
-        self.databases = 0
-        postgres_programs()
-        with contextlib.ExitStack() as undo:
-            # Not below TMPDIR, which may exceed the length limit of socket paths.
-            self.scratch = pathlib.Path(tempfile.mkdtemp(prefix="queen-compare.", dir="/tmp"))
-            undo.callback(shutil.rmtree, self.scratch, ignore_errors=True)
-            data, self.sockets = self.scratch / "data", self.scratch / "sockets"
-            self.scratch.chmod(0o755)
-            made = subprocess.run([POSTGRES, "create", data, *([primary] if primary else [])], capture_output=True, text=True)
-            if made.returncode != 0:
-                raise Failed(f"tests/postgres create failed:\n{made.stdout}{made.stderr}")
-            self.sockets.mkdir(0o755)
-            shutil.chown(self.sockets, data.stat().st_uid)
-            own = [f"listen_addresses={HOST if port else ''}", f"port={self.port}", "max_connections=300"]
-            own.append(f"unix_socket_directories={self.sockets}")
-            self.command = [POSTGRES, "exec", "postgres", "-D", data, *(f"--{setting}" for setting in (*own, *settings))]
-            self.undo = undo
-            self.start()
-            self.undo = undo.pop_all()
-
-    def start(self) -> None:
-        """Starts the server, also after it has exited."""
-        self.server = Child("PostgreSQL", self.command)
-        # Its data is deleted next, so it needs no checkpoint.
-        self.undo.callback(self.server.stop, signal.SIGQUIT)
-        self.server.wait_until(lambda: "ready to accept" in self.server.output_text())
-
-    def settings(self, database):
-        """The settings that make a broker use this database."""
-        return {"PG_HOST": str(self.sockets), "PG_PORT": str(self.port), "PG_USER": "postgres", "PG_DATABASE": database}
-
-    @contextlib.contextmanager
-    def database(self):
-        """Creates a database, yields its name, and drops it afterwards.
-
-        The checkpoint writes what earlier databases have left, so that this does not slow down the measurement.
-        """
-        self.databases += 1
-        name = f"run_{self.databases}"
-        self.run(f"CREATE DATABASE {name}")
-        self.run("CHECKPOINT")
-        try:
-            yield name
-        finally:
-            self.run(f"DROP DATABASE {name} WITH (FORCE)")
-
-    def run(self, statement, database="postgres"):
-        """Runs one statement with psql and returns its output."""
-        command = ["psql", "-h", self.sockets, "-U", "postgres", "-d", database, "-qXAt", "-v", "ON_ERROR_STOP=1"]
-        command += ["-p", self.port, "-c", statement]
-        ran = subprocess.run([str(word) for word in command], capture_output=True, text=True, cwd="/")
-        if ran.returncode != 0:
-            raise Failed(f"{statement}: {ran.stderr.strip()}")
-        return ran.stdout.strip()
-
-    def stop(self):
-        self.undo.close()

@@ -8,17 +8,14 @@ import http.client
 import json
 import os
 import pathlib
-import random
 import shutil
-import signal
-import socket
 import tempfile
 import urllib.parse
 from collections.abc import Iterator
 from typing import Self
 from xml.etree import ElementTree
 
-from .children import HOST, Child, Failed
+from .harness.children import HOST, Child, Failed, free_port
 from .need import target_dir
 
 BUCKET, REGION = "queen", "us-east-1"
@@ -35,15 +32,6 @@ def program() -> pathlib.Path:
         command = f"micromamba create --prefix {prefix} --override-channels --channel conda-forge seaweedfs"
         raise Failed(f"SeaweedFS is missing; run: {command}")
     return prefix / "bin/weed"
-
-
-def lasting_port() -> int:
-    """A free port below those of outgoing connections, one of which might take it before the server does."""
-    while True:
-        port = random.randrange(10_000, 20_000)
-        with socket.socket() as probe, contextlib.suppress(OSError):
-            probe.bind((HOST, port))
-            return port
 
 
 def signed_headers(method: str, host: str, path: str, query: str) -> dict[str, str]:
@@ -70,10 +58,8 @@ class Seaweed:
         self._program, self._cpu = program(), cpu
         self.directory = pathlib.Path(tempfile.mkdtemp(prefix="seaweed-", dir=parent)).resolve()
         self.child: Child | None = None
-        ports: set[int] = set()
-        while len(ports) < 2 * len(_SERVICES):
-            ports.add(lasting_port())
-        self._ports = {f"{service}.{kind}": ports.pop() for service in _SERVICES for kind in ("port", "port.grpc")}
+        self._reserved = contextlib.ExitStack()
+        self._ports = {f"{service}.{kind}": free_port(self._reserved) for service in _SERVICES for kind in ("port", "port.grpc")}
         self.port = self._ports["s3.port"]
         self.endpoint = f"http://{HOST}:{self.port}"
 
@@ -120,18 +106,19 @@ class Seaweed:
             "s3.port.iceberg": 0,
         }
         command = [self._program, "-logtostderr", "server", *(f"-{name}={value}" for name, value in options.items())]
-        self.child = Child("SeaweedFS", command, {"PATH": os.defpath}, self._cpu)  # type: ignore[no-untyped-call]
-        self.child.wait_until(self._serves)  # type: ignore[no-untyped-call]
+        self.child = Child("SeaweedFS", command, {"PATH": os.defpath}, self._cpu)
+        self.child.wait_until(self._serves)
 
     def stop(self) -> None:
         """Kills it. Its files are in the kernel's cache, so it loses nothing."""
         if self.child:
-            self.child.stop(signal.SIGKILL)  # type: ignore[no-untyped-call]
+            self.child.kill()
             self.child = None
 
     def close(self) -> None:
         """Stops it, and removes its files."""
         self.stop()
+        self._reserved.close()
         shutil.rmtree(self.directory)
         for port in self._ports.values():
             for path in pathlib.Path("/tmp").glob(f"seaweedfs-*-{port}.sock"):
@@ -144,15 +131,10 @@ class Seaweed:
         yield
         self.start()
 
-    @contextlib.contextmanager
-    def frozen(self) -> Iterator[None]:
+    def frozen(self) -> contextlib.AbstractContextManager[None]:
         """Meanwhile the kernel accepts connections, and nothing answers."""
         assert self.child, "it is not running"
-        self.child.process.send_signal(signal.SIGSTOP)
-        try:
-            yield
-        finally:
-            self.child.process.send_signal(signal.SIGCONT)
+        return self.child.frozen()
 
     def request(self, method: str, key: str = "", body: bytes = b"", query: dict[str, str] | None = None) -> bytes:
         """Sends a request about an object, or about the bucket. Fails unless it succeeds."""

@@ -8,14 +8,11 @@ import dataclasses
 import functools
 import json
 import pathlib
-import signal
-import socket
 import subprocess
-from collections.abc import Callable
 
 from . import apache_kafka
-from .broker import environment
-from .children import HOST, Child, Failed
+from .harness.broker import Broker, environment, local_settings, mesh_settings
+from .harness.children import HOST, Child, Failed, Process, free_ports
 
 SIZE = 3
 USER = "bench"
@@ -27,11 +24,11 @@ OPERATOR_KEY = "the-key-of-the-operator-of-this-bench"
 class Cluster:
     """Running servers, and the flags with which loadgen gets in, by the scheme of its targets."""
 
-    servers: list[Child]
+    servers: list[Process]
     flags: dict[str, list[str]]
 
 
-class Site:
+class SecuredServers:
     """Has the files of clusters in `directory`, and ends their servers with `running`."""
 
     def __init__(self, running: contextlib.ExitStack, directory: pathlib.Path) -> None:
@@ -49,28 +46,25 @@ class Site:
         path.write_text(text)
         return str(path)
 
-    def start(self, name: str, command: list[str], settings: dict[str, str] | None = None) -> Child:
-        server = Child(name, command, environment(**settings or {}))
-        self.running.callback(server.stop, signal.SIGKILL)
+    def start(self, name: str, command: list[str]) -> Process:
+        server = Child(name, command, environment())
+        self.running.callback(server.kill)
         return server
 
     def ports(self) -> list[int]:
         """One for each server."""
-        return [reserved_port(self.running) for _ in range(SIZE)]
+        return free_ports(SIZE, self.running)
 
     def targets(self, scheme: str, ports: list[int]) -> list[str]:
         return ["--target", ",".join(f"{scheme}://{HOST}:{port}" for port in ports), "--ca-file", str(self.ca)]
 
     def queen(self, program: str, database: dict[str, str]) -> Cluster:
         """The user may use only what has loadgen's names."""
-        http, mesh, kafka = self.ports(), self.ports(), self.ports()
+        http, kafka = self.ports(), self.ports()
         shared = database | {
             "QUEEN_USERS": "true",
             "QUEEN_OPERATOR_KEY": OPERATOR_KEY,
-            "QUEEN_BIND_ADDR": HOST,
-            "QUEEN_MESH_BIND_ADDR": HOST,
             "QUEEN_MESH_ADVERTISE_HOST": HOST,
-            "QUEEN_SYNC_SECRET": PASSWORD,
             "QUEEN_PEER_TLS_CA": str(self.ca),
             "QUEEN_KAFKA_SASL": "scram-sha-512",
             # The brokers share their cores.
@@ -79,17 +73,13 @@ class Site:
         for prefix in "QUEEN_TLS", "QUEEN_KAFKA_TLS":
             shared |= {f"{prefix}_CERT": str(self.certificate), f"{prefix}_KEY": str(self.key)}
         names, servers = [f"queen-{at + 1}" for at in range(SIZE)], []
-        for at, name in enumerate(names):
-            own = {
-                "PORT": str(http[at]),
-                "QUEEN_SERVER_ID": name,
-                "QUEEN_DATA_DIR": str(self.directory / name),
-                "QUEEN_MESH_PORT": str(mesh[at]),
-                "QUEEN_MESH_PEERS": ",".join(f"{HOST}:{port}" for port in mesh if port != mesh[at]),
-                "QUEEN_KAFKA_NODE_ID": str(at + 1),
-            }
-            servers.append(self.start(name, [program, "--kafka", f"{HOST}:{kafka[at]}"], shared | own))
-        wait_for_output(servers, "members: " + ", ".join(names))
+        for at, mesh in enumerate(mesh_settings(names)):
+            own = local_settings(self.directory / names[at], http[at]) | mesh | {"QUEEN_KAFKA_NODE_ID": str(at + 1)}
+            servers.append(Broker(names[at], [program, "--kafka", f"{HOST}:{kafka[at]}"], shared | own))
+            servers[at].start()
+            self.running.callback(servers[at].kill)
+        for server in servers:
+            server.wait_for_members(names)
 
         def call(port: int, key: str, route: str, body: object = None) -> str:
             command = ["curl", "-sf", "--cacert", str(self.ca), "--oauth2-bearer", key, f"https://{HOST}:{port}{route}"]
@@ -109,7 +99,7 @@ class Site:
             "https": [*self.targets("https", http), "--token-file", self.file("api-key", key)],
             "kafka": self.targets("kafka+tls", kafka) + self.login,
         }
-        return Cluster(servers, flags)
+        return Cluster([*servers], flags)
 
     def kafka(self) -> Cluster:
         """Each node is a broker and a controller. An acknowledgement needs two replicas."""
@@ -130,7 +120,8 @@ class Site:
             nodes.append(shared | {"node.id": str(at), "listeners": listeners})
         commands = apache_kafka.format_cluster(self.directory, nodes, "--add-scram", f"SCRAM-SHA-512=[name={USER},password={PASSWORD}]")
         servers = [self.start("Apache Kafka", command) for command in commands]
-        wait_for_output(servers, "Kafka Server started")
+        for server in servers:
+            server.wait_for_output("Kafka Server started")
         return Cluster(servers, {"kafka": self.targets("kafka+tls", clients) + self.login})
 
     def jetstream(self, program: str) -> Cluster:
@@ -148,22 +139,6 @@ class Site:
             }
             servers.append(self.start("NATS", [program, "-c", self.file(f"nats-{at}.conf", json.dumps(config, indent=1))]))
         health = ["curl", "-sf", "--fail-early", *(f"http://{HOST}:{port}/healthz" for port in monitors)]
-        wait_for(servers, lambda _: subprocess.run(health, capture_output=True, check=False).returncode == 0)
+        for server in servers:
+            server.wait_until(lambda: subprocess.run(health, capture_output=True, check=False).returncode == 0)
         return Cluster(servers, {"nats": self.targets("nats+tls", clients) + self.login})
-
-
-def reserved_port(running: contextlib.ExitStack) -> int:
-    """A port for a server. A socket that does not listen keeps other programs from getting it first."""
-    holder = running.enter_context(socket.socket())
-    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    holder.bind((HOST, 0))
-    return int(holder.getsockname()[1])
-
-
-def wait_for(servers: list[Child], is_ready: Callable[[Child], bool]) -> None:
-    for server in servers:
-        server.wait_until(functools.partial(is_ready, server))
-
-
-def wait_for_output(servers: list[Child], text: str) -> None:
-    wait_for(servers, lambda server: text in server.output_text())

@@ -12,7 +12,7 @@ import threading
 
 from .broker import exchange, record_answers, start_broker, start_floor
 from .calls import call
-from .children import HOST, Failed
+from .harness.children import HOST, Failed
 from .contests import PINNED
 from .flood import flood
 from .neighbours import Neighbour

@@ -30,9 +30,13 @@ from typing import NamedTuple
 
 import markdown_page
 
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[2]))
+
+from perf.lib.broker import launch
+from perf.lib.harness.broker import local_settings
+
 ADDRESS = "localhost:6632"
 LIMIT_S = 60
-LISTENING = re.compile(r"listening on \S*:(\d+)")
 OPEN = re.compile(r"unexpected EOF|unexpected end of file|delimited by end-of-file")
 FILE_NAME = re.compile(r"(?:#|//) (\w[\w.-]*\.(?:py|java))")
 
@@ -250,20 +254,10 @@ class Session:
 @contextlib.contextmanager
 def broker(folder):
     """A fresh broker on a port that the kernel chooses. The value is that port."""
-    log = pathlib.Path(folder, "log")
-    settings = {"NO_COLOR": "1", "PORT": "0", "QUEEN_BIND_ADDR": "127.0.0.1", "QUEEN_DATA_DIR": str(pathlib.Path(folder, "data"))}
-    with log.open("w") as file:
-        process = subprocess.Popen([os.environ["QUEEN_BIN"]], env=settings, stdin=subprocess.DEVNULL, stdout=file, stderr=file)
-    try:
-        deadline = time.monotonic() + LIMIT_S
-        while not (listening := LISTENING.search(log.read_text(errors="replace"))):
-            if process.poll() is not None or time.monotonic() > deadline:
-                raise AssertionError("the broker does not listen:\n" + log.read_text(errors="replace"))
-            time.sleep(0.02)
-        yield int(listening[1])
-    finally:
-        process.kill()
-        process.wait()
+    settings = local_settings(pathlib.Path(folder, "data"))
+    with launch("the broker", os.path.abspath(os.environ["QUEEN_BIN"]), settings) as started:
+        yield started.port
+        started.kill()
 
 
 def run(text, port, limit_s=LIMIT_S):

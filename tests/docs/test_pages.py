@@ -5,12 +5,13 @@ The environment variable QUEEN_BIN names the broker. `python3` has to have the p
 """
 
 import pathlib
-import socket
 import tempfile
 import unittest
 
 import console
 import prose
+
+from perf.lib.harness.children import free_port
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
 README = ROOT / "README.md"
@@ -30,12 +31,9 @@ class Pages(unittest.TestCase):
         self.assert_none([problem for problem in map(console.check, RUN_PAGES) if problem is not None])
 
     def test_the_commands_of_the_facade_print_what_its_page_shows(self):
-        with tempfile.TemporaryDirectory() as folder, console.broker(folder) as port, socket.socket() as reserved:
-            # While the port is bound here, the kernel gives it to nobody but the facade, which also sets this option.
-            reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            reserved.bind(("127.0.0.1", 0))
+        with tempfile.TemporaryDirectory() as folder, console.broker(folder) as port:
             page = (ROOT / "docs/kafka/facade.md").read_text()
-            console.run(page.replace(":9092", f":{reserved.getsockname()[1]}"), port)
+            console.run(page.replace(":9092", f":{free_port()}"), port)
 
     def test_the_guide_shows_the_rust_program_that_cargo_compiles(self):
         program = (ROOT / "clients/rust/README.md").read_text().split("```rust,no_run")[1].split("```")[0]

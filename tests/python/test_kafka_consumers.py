@@ -11,7 +11,7 @@ from kafka_groups import Group
 from kafka_node import WIDTH
 from kafka_wire import GROUP, TOPIC, ok
 
-from perf.lib.children import Child
+from perf.lib.harness.children import Child
 
 DEFAULT_JOIN_DELAY_S = 3
 

@@ -3,7 +3,7 @@
 import json
 import re
 
-from ..children import HOST, Failed
+from ..harness.children import HOST, Failed
 from .link import Link
 
 LENGTH = re.compile(rb"content-length: (\d+)", re.IGNORECASE)

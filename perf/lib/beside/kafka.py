@@ -6,7 +6,7 @@ import struct
 import time
 from collections.abc import Iterable
 
-from ..children import Failed
+from ..harness.children import Failed
 from .link import Link, expect
 
 TIMEOUT = struct.pack(">i", 60_000)

@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import ClassVar
 
-from ..children import HOST, Failed
+from ..harness.children import HOST, Failed
 
 TIMEOUT_S = 120
 _scratch = memoryview(bytearray(256 << 10))

@@ -9,10 +9,11 @@ import signal
 import subprocess
 import time
 
-from ..children import HOST, Failed
+from ..harness.broker import environment
+from ..harness.children import HOST, Child, Failed
 from .figures import Latency
 from .link import TIMEOUT_S
-from .servers import Child, Server, environment
+from .servers import Server
 
 LOADS = {
     "reply": "request-reply --style verbs --rate 1000 --pairs 8",
@@ -37,7 +38,7 @@ class Probe:
         command += ["--json", self._report, "--plot", os.devnull, "--server-pid", server.child.pid]
         command += ["--allow", "errors"] * may_fail
         self._child = Child(f"the probe {name}", command, environment(**({"QUEEN_TOKEN": server.token} if server.token else {})))
-        running.callback(self._child.stop, signal.SIGKILL)
+        running.callback(self._child.kill)
         threads = pathlib.Path(f"/proc/{self._child.pid}/task")
         self._child.wait_until(lambda: len(os.listdir(threads)) > 1)
         if has_real_time():

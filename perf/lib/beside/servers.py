@@ -10,7 +10,6 @@ import hmac
 import json
 import pathlib
 import re
-import signal
 import sqlite3
 import ssl
 import subprocess
@@ -19,18 +18,18 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from .. import apache_kafka, broker, children, kafka_servers, peers
-from ..children import HOST, Failed
-from ..cluster.brokers import SECRET
+from .. import apache_kafka, broker, kafka_servers, peers
 from ..disk import DISK
+from ..harness.broker import kafka_settings, local_settings, mesh_settings
+from ..harness.children import HOST, Child, Failed, Process, free_port
+from ..harness.postgres import Postgres
 from . import http
 from .link import TIMEOUT_S, Link
 
+MEMBERS = ("q0", "q1")
+
 # These modules have no types.
 ApacheKafka: Callable[..., Any] = apache_kafka.ApacheKafka
-Child: Callable[..., Any] = children.Child
-environment: Callable[..., dict[str, str]] = broker.environment
-free_port: Callable[[], int] = children.free_port
 process_cpu_s: Callable[[int], float] = kafka_servers.process_cpu_s
 ready: Callable[..., Any] = peers.ready
 
@@ -71,7 +70,7 @@ class Needs:
 class Server:
     """A server for one row. It is stopped when `running` ends."""
 
-    child: Any
+    child: Process
     port: int
     kafka_port: int
     # The arguments that lead loadgen to `port`.
@@ -122,15 +121,15 @@ class Server:
 class Queen(Server):
     """The broker, on a new database of `postgres` unless that is None."""
 
-    def __init__(self, program: pathlib.Path, postgres: Any, cpu: int | str, running: contextlib.ExitStack, needs: Needs):
+    def __init__(self, program: pathlib.Path, postgres: Postgres | None, cpu: int | str, running: contextlib.ExitStack, needs: Needs):
         super().__init__(running)
         self.program, self.postgres, self.cpu, self.has_tls = program, postgres, cpu, needs.has_tls
         self.kafka_port, self.port = free_port(), free_port()
         self.target = ("--target", f"http://{HOST}:{self.port}")
         self.settings = {
             **broker.LIMITS,
-            **broker.local_settings(self.scratch / "data", self.port),
-            **broker.kafka_settings(self.kafka_port),
+            **local_settings(self.scratch / "data", self.port),
+            **kafka_settings(self.kafka_port),
             **needs.settings,
         }
         if postgres:
@@ -149,24 +148,19 @@ class Queen(Server):
             self.start_peer()
 
     def _plan_cluster(self) -> None:
-        ports = free_port(), free_port()
-
-        def member(number: int) -> dict[str, str]:
-            mesh = {"QUEEN_MESH_PORT": str(ports[number]), "QUEEN_MESH_PEERS": f"{HOST}:{ports[1 - number]}"}
-            return {**mesh, "QUEEN_MESH_BIND_ADDR": HOST, "QUEEN_SERVER_ID": f"q{number}", "QUEEN_SYNC_SECRET": SECRET}
-
+        first, second = mesh_settings(MEMBERS)
         own = {"PORT": "0", "QUEEN_DATA_DIR": str(self.scratch / "peer"), "QUEEN_KAFKA": "false"}
-        self._peer_settings = self.settings | member(1) | own
-        self.settings |= member(0)
+        self._peer_settings = self.settings | second | own
+        self.settings |= first
 
     def start_peer(self) -> None:
         self.peer = broker.launch("the peer", self.program, self._peer_settings)
-        self.running.callback(self.peer.stop, signal.SIGKILL)
-        self.peer.wait_until(lambda: "members: q0, q1" in self.peer.output_text())
+        self.running.callback(self.peer.kill)
+        self.peer.wait_for_members(MEMBERS)
 
     def _start(self) -> None:
         self.child = broker.launch("the broker", self.program, self.settings, self.cpu)
-        self.running.callback(self.child.stop, signal.SIGKILL)
+        self.running.callback(self.child.kill)
         self.client = self.link()
         if self.has_tls:
             self.client.start_tls(self.tls)
@@ -199,7 +193,7 @@ class Queen(Server):
 
     def restart(self) -> None:
         """Empties its caches."""
-        self.child.stop()
+        self.child.close()
         self._start()
 
     def call(self, path: str, body: object = None, method: str = "") -> bytes:
@@ -238,7 +232,7 @@ class Nats(Server):
         config = self.scratch / "nats.conf"
         config.write_text("\n".join(lines))
         self.child = ready(Child("nats", [program, "-c", config], cpu=cpu), self.port, b"", b"INFO")
-        running.callback(self.child.stop, signal.SIGKILL)
+        running.callback(self.child.kill)
 
 
 class Kafka(Server):

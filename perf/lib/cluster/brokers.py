@@ -1,49 +1,37 @@
 """Brokers of a cluster with default timings, and requests to them."""
 
-# mypy: allow-untyped-calls
-
 from __future__ import annotations
 
 import contextlib
 import http.client
 import json
 import re
-import signal
 from collections.abc import Sequence
 from typing import Any
 
-from ..broker import environment, local_settings
-from ..children import HOST, Child, Failed
-from ..secured import reserved_port
+from ..harness.broker import MESH_SECRET, Broker, local_settings, member_settings, peer_list
+from ..harness.children import HOST, Failed, free_ports
 from .row import Bench
 
-SECRET = "known to all of them"
 
-
-class Broker:
-    """It keeps its ports when it starts again. `settings` may be changed before a start."""
+class Member(Broker):
+    """It keeps its ports when it starts again."""
 
     def __init__(self, bench: Bench, number: int, settings: dict[str, str]) -> None:
-        self._bench, self.name = bench, f"queen-{number}"
-        self.port, self.mesh_port, self.kafka_port = (reserved_port(bench.running) for _ in range(3))
-        self.settings = {
-            **local_settings(bench.directory / str(self.port), self.port),
-            "QUEEN_SERVER_ID": self.name,
-            "QUEEN_MESH_PORT": str(self.mesh_port),
-            "QUEEN_MESH_BIND_ADDR": HOST,
-            "QUEEN_SYNC_SECRET": SECRET,
-            # The brokers share their cores.
-            "QUEEN_SPIN_US": "0",
-            **({"QUEEN_KAFKA_NODE_ID": str(number)} if "DATABASE_URL" in settings else {}),
-            **settings,
-        }
+        self._running, name = bench.running, f"queen-{number}"
+        self.port, self.mesh_port, self.kafka_port = free_ports(3, bench.running)
+        own = local_settings(bench.directory / str(self.port), self.port) | member_settings(name, self.mesh_port)
+        # The brokers share their cores.
+        own |= {"QUEEN_SPIN_US": "0", "QUEEN_SYNC_SECRET": MESH_SECRET}
+        own |= {"QUEEN_KAFKA_NODE_ID": str(number)} if "DATABASE_URL" in settings else {}
+        super().__init__(name, [bench.broker, "--kafka", f"{HOST}:{self.kafka_port}"], own | settings)
 
     def list_peers(self, ports: Sequence[int]) -> None:
-        self.settings["QUEEN_MESH_PEERS"] = ",".join(f"{HOST}:{port}" for port in ports)
+        self.settings["QUEEN_MESH_PEERS"] = peer_list(ports)
 
     def start(self) -> None:
-        self.child = Child(self.name, [self._bench.broker, "--kafka", f"{HOST}:{self.kafka_port}"], environment(**self.settings))
-        self._bench.running.callback(self.child.stop, signal.SIGKILL)
+        super().start()
+        self._running.callback(self.kill)
 
     def is_ready(self) -> bool:
         return self.ask("/readyz")[0] == 200
@@ -75,28 +63,30 @@ class Broker:
             raise Failed(f"a pop of {queue} at {self.name} has got no message")
         return {name: messages[0][name] for name in ("transactionId", "partitionId", "leaseId")} | {"status": "completed"}
 
+    def wait_for_kafka_nodes(self, count: int) -> None:
+        self.wait_until(lambda: self.metric("queen_kafka_nodes") == count)
+
     def metric(self, name: str) -> float:
         """The sum over its labels."""
         text = self.ask("/metrics/prometheus")[1].decode()
         return sum(map(float, re.findall(rf"(?m)^{name}(?:{{.*}})? (\S+)$", text)))
 
 
-def planned(bench: Bench, count: int, **settings: str) -> list[Broker]:
+def planned(bench: Bench, count: int, **settings: str) -> list[Member]:
     """Brokers that have not started yet. As in the manual, all have the same list of peers."""
-    brokers = [Broker(bench, number + 1, settings) for number in range(count)]
+    brokers = [Member(bench, number + 1, settings) for number in range(count)]
     if count > 1:
         for broker in brokers:
             broker.list_peers([peer.mesh_port for peer in brokers])
     return brokers
 
 
-def started(brokers: list[Broker]) -> list[Broker]:
+def started(brokers: list[Member]) -> list[Member]:
     """Returns once all are ready, and those with a mesh know each other."""
     for broker in brokers:
         broker.start()
-    members = "members: " + ", ".join(broker.name for broker in brokers)
     for broker in brokers:
-        broker.child.wait_until(broker.is_ready)
+        broker.wait_until(broker.is_ready)
         if len(brokers) > 1 and "QUEEN_SYNC_ENABLED" not in broker.settings:
-            broker.child.wait_until(lambda broker=broker: members in broker.child.output_text())
+            broker.wait_for_members(member.name for member in brokers)
     return brokers

@@ -6,7 +6,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 
-from ..children import Failed
+from ..harness.children import Failed
 from .systems import Queen, System
 
 THIRD = 2
@@ -44,15 +44,15 @@ def restart(system: System, servers: tuple[int, ...] = (THIRD,)) -> Iterator[flo
 
 @contextlib.contextmanager
 def kill(system: System) -> Iterator[float]:
-    system.server(THIRD).process.kill()
+    system.server(THIRD).kill()
     yield 0
 
 
 @contextlib.contextmanager
 def hang(system: System) -> Iterator[float]:
-    system.server(THIRD).process.send_signal(signal.SIGSTOP)
+    system.server(THIRD).freeze()
     yield 0
-    system.server(THIRD).process.send_signal(signal.SIGCONT)
+    system.server(THIRD).thaw()
 
 
 @contextlib.contextmanager
@@ -102,7 +102,7 @@ def cut_database(queen: Queen) -> Iterator[float]:
 @contextlib.contextmanager
 def stall_connection(queen: Queen) -> Iterator[float]:
     queen.path.stall_one(greeting=b"queen commit")
-    if not queen.path.has_stalled.wait(10):
+    if not queen.path.has_held.wait(10):
         raise Failed("no connection for commits was used")
     yield 0
 
@@ -117,15 +117,14 @@ def switch_over(queen: Queen) -> Iterator[float]:
 @contextlib.contextmanager
 def restart_database(queen: Queen) -> Iterator[float]:
     begun_s = time.monotonic()
-    queen.database.stop(signal.SIGINT)
-    queen.database.start()
+    queen.database.restart()
     yield time.monotonic() - begun_s
 
 
 @contextlib.contextmanager
 def fail_over(queen: Queen) -> Iterator[float]:
     begun_s = time.monotonic()
-    queen.database.stop(signal.SIGQUIT)
-    queen.standby.query("SELECT pg_promote()")
+    queen.database.server.stop(signal.SIGQUIT)
+    queen.standby.run("SELECT pg_promote()")
     queen.path.server_port = queen.standby.port
     yield time.monotonic() - begun_s

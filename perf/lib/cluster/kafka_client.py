@@ -10,7 +10,7 @@ import time
 import uuid
 from typing import Any
 
-from ..children import HOST, Failed
+from ..harness.children import HOST, Failed
 from ..need import installed_python, target_dir
 
 TIMEOUT_S = 60

@@ -4,12 +4,11 @@
 
 import json
 import re
-import signal
 import uuid
 from typing import Any
 
-from ..broker import environment
-from ..children import HOST, Child, Failed
+from ..harness.broker import environment
+from ..harness.children import HOST, Child, Failed
 from .row import Bench
 
 FAULTS = ("lost", "duplicated", "reordered", "corrupted")
@@ -24,7 +23,7 @@ class Load:
         self._file = bench.directory / f"{uuid.uuid4()}.json"
         files = ["--json", self._file, "--plot", self._file.with_suffix(".svg")]
         self.child = Child("loadgen", [bench.loadgen, *scenario.split(), *flags, *files], environment())
-        bench.running.callback(self.child.stop, signal.SIGKILL)
+        bench.running.callback(self.child.kill)
 
     def wait_until_measuring(self) -> None:
         self.child.wait_until(lambda: re.search(r"\d/[\d.]+ s|s measured", self.child.output_text()))

@@ -8,7 +8,7 @@ import threading
 import time
 from typing import Protocol
 
-from ..children import Failed
+from ..harness.children import Failed
 from .kafka_client import TIMEOUT_S, Config, library, new_topic
 from .load import FAULTS, Load
 from .row import Bench

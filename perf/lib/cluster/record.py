@@ -7,7 +7,7 @@ import json
 import pathlib
 from typing import Any
 
-from ..children import Failed
+from ..harness.children import Failed
 from .row import Measured
 
 FILE_NAME = "cluster.json"

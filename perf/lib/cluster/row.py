@@ -7,6 +7,9 @@ import dataclasses
 import pathlib
 from collections.abc import Callable, Iterator, Sequence
 
+from ..harness.children import free_port
+from ..harness.postgres import Postgres
+from ..harness.relay import Relay
 from ..numbers import Ratio
 from ..page.figures import number
 
@@ -28,6 +31,13 @@ class Bench:
     seconds: float
     watch_s: float
     patience_s: float
+
+    def database(self, *settings: str, primary: Postgres | None = None) -> Postgres:
+        """Starts one on a TCP port."""
+        return self.running.enter_context(Postgres(*settings, port=free_port(self.running), primary=primary.url if primary else None))
+
+    def relay(self, server_port: int, delay_s: float = 0) -> Relay:
+        return self.running.enter_context(Relay(server_port, delay_s))
 
 
 @dataclasses.dataclass(frozen=True)

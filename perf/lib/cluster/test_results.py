@@ -4,13 +4,13 @@ import pathlib
 import tempfile
 import unittest
 
-from lib.children import Failed
 from lib.cluster import record
 from lib.cluster.record import Result
 from lib.cluster.row import Measured
 from lib.cluster.systems import TUNED
 from lib.cluster.tables import ROWS
 from lib.cluster.tables.events import FAULTY
+from lib.harness.children import Failed
 from lib.page import events
 
 PAGE = "# Failures\n\nText.\n\n## Limits\n\nMore.\n"

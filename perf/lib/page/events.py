@@ -3,11 +3,11 @@
 import re
 from collections.abc import Mapping
 
-from ..children import Failed
 from ..cluster.record import Result
 from ..cluster.row import Measured
 from ..cluster.systems import DURABLE, EPHEMERAL, JETSTREAM, KAFKA, NATS, REMBUS, SHORT_TIMEOUTS, TUNED
 from ..cluster.tables.events import ABSENCE, EVENTS, FAULTY, ROWS, Event
+from ..harness.children import Failed
 from . import readme
 from .figures import table
 from .render import unindented

@@ -9,7 +9,7 @@ import sys
 import time
 from collections.abc import Mapping, Sequence
 
-from ..children import Failed
+from ..harness.children import Failed
 from ..place import ROOT, machine, machine_text
 from . import results
 from .parts import PARTS, command

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Mapping, Sequence
 
-from ..children import Failed
+from ..harness.children import Failed
 from .figures import Figure, Unit, micros, number, table
 from .results import Results
 from .sections import RATE, batch_rates

@@ -2,7 +2,7 @@
 
 import re
 
-from ..children import Failed
+from ..harness.children import Failed
 from . import readme, sizing
 from .chart import bar_chart
 from .parts import FAST_PATHS, SECTION_PARTS

@@ -6,7 +6,7 @@ import pathlib
 from collections.abc import Collection, Iterable
 from typing import Any
 
-from ..children import Failed
+from ..harness.children import Failed
 from .figures import Figure
 from .parts import PARTS
 

@@ -11,9 +11,9 @@ import unittest
 from unittest import mock
 from xml.etree import ElementTree
 
-from lib.children import Failed
 from lib.cluster.row import Measured
 from lib.contests import CONTESTS, METRICS, PEERS
+from lib.harness.children import Failed
 from lib.page import measure, readme, render, results
 from lib.page.chart import WIDTH, Panel, bar_chart
 from lib.page.figures import Figure, factor, micros, number, times

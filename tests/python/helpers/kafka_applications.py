@@ -1,7 +1,6 @@
 """What the tests of exactly-once applications share: brokers to kill, a JVM to restart, and a reader of the output."""
 
 import itertools
-import signal
 import time
 
 import pytest
@@ -10,7 +9,7 @@ from kafka_clients import JARS, QUICK_START
 from kafka_cluster import wait_for_coordinator, without
 from kafka_node import create_ready
 
-from perf.lib.children import Child
+from perf.lib.harness.children import Child
 
 SMALL_JVM = [QUICK_START, "-XX:+UseSerialGC", "-Xmx384m"]
 # A JVM may take most of a minute to start on a busy machine, and then has to wait for its predecessor's timeouts.
@@ -82,7 +81,7 @@ class Application:
         if self._child:
             # pytest shows this if the test fails.
             print(self.output())
-            self._child.stop(signal.SIGKILL)
+            self._child.kill()
             self._child = None
 
     def output(self):

@@ -1,6 +1,5 @@
 """Queen on either database and Apache Kafka, behind one interface, for tests of groups that need only the protocol."""
 
-import signal
 import uuid
 
 import pytest
@@ -8,8 +7,6 @@ from conftest import TIMEOUT_S, eventually
 from kafka_groups import Group
 from kafka_node import WIDTH, Oracle
 from kafka_wire import Code
-
-from perf.lib.children import Child
 
 SESSION_MIN_MS = 100
 COORDINATOR_LOAD_IN_PROGRESS = 14
@@ -30,9 +27,9 @@ class GroupOracle(Oracle):
         self._wait_for_groups()
 
     def restart(self):
-        Child.stop(self, signal.SIGKILL)
-        Child.__init__(self, self.name, self.command)
-        self.wait_until(lambda: "Kafka Server started" in self.output_text())
+        self.kill()
+        self.start()
+        self.wait_until_started()
         self._wait_for_groups()
 
     def terminate(self):

@@ -10,7 +10,7 @@ from kafka_groups import Group
 from kafka_wire import LATEST, TOPIC, Wire, ok, request
 
 from perf.lib.apache_kafka import ApacheKafka, java
-from perf.lib.children import Child
+from perf.lib.harness.children import Child
 from perf.lib.place import ROOT
 
 PAGE = (ROOT / "docs/kafka/moving.md").read_text()

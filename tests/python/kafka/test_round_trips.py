@@ -9,7 +9,7 @@ from kafka_groups import Group
 from kafka_transactions import TRANSACTION_KEY, V1, V2, Brokers, Producer
 from kafka_wire import TOPIC, ok, retried
 
-from perf.lib.database_proxy import DatabaseProxy
+from perf.lib.harness.relay import DatabaseProxy
 
 
 @pytest.fixture

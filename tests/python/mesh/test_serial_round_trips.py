@@ -9,7 +9,7 @@ from job_site import Jobs, ack_of, names
 from kafka_wire import fetch_request, fetched, ok
 from shared_partitions import start_mesh
 
-from perf.lib.database_proxy import DatabaseProxy
+from perf.lib.harness.relay import DatabaseProxy
 
 WANTED = {
     "push": (1, 2), "encrypted_push": (1, 2), "pop": (1, 3), "empty_pop": (1, 2), "ack": (1, 2), "transaction": (1, 3),

@@ -13,7 +13,7 @@ from kafka_wire import TOPIC, ok
 from outages import outage
 from shared_partitions import compete_with_pushes, push_for_offset, start_mesh, stored
 
-from perf.lib.database_proxy import DatabaseProxy
+from perf.lib.harness.relay import DatabaseProxy
 
 CONFLICTS, MOVED = "queen_store_conflicts_total", "queen_store_moved_appends_total"
 

@@ -13,7 +13,7 @@ from conftest import TIMEOUT_S, eventually, free_ports
 from users import USERS, Operator
 
 from perf.lib.peers import nats_server
-from perf.lib.secured import PASSWORD, USER, Site, wait_for_output
+from perf.lib.secured import PASSWORD, USER, SecuredServers
 
 LOAD = "--rate 10 --arrivals constant --connections 3 --pairs 2 --warmup 0s --json -"
 FAILOVER_S = 25
@@ -22,7 +22,7 @@ FAILOVER_S = 25
 @pytest.fixture
 def site(tmp_path):
     with contextlib.ExitStack() as running:
-        yield Site(running, tmp_path)
+        yield SecuredServers(running, tmp_path)
 
 
 @pytest.fixture
@@ -126,7 +126,7 @@ def test_it_logs_in_to_redis_over_tls_but_never_with_the_token_for_queen(site):
     [port] = free_ports(1)
     lines = [f"tls-port {port}", f"tls-cert-file {site.certificate}", f"tls-key-file {site.key}", "tls-auth-clients no"]
     lines += ["port 0", "bind 127.0.0.1", 'save ""', f"requirepass {PASSWORD}", f"user {USER} on >{PASSWORD} ~* +@all -brpop"]
-    wait_for_output([site.start("Redis", ["redis-server", site.file("redis.conf", "\n".join(lines))])], "Ready to accept")
+    site.start("Redis", ["redis-server", site.file("redis.conf", "\n".join(lines))]).wait_for_output("Ready to accept")
     flags = site.targets("rediss", [port])
     passes(start(site, "push-pop", flags, LOADGEN_PASSWORD=PASSWORD))
     passes(start(site, "push", flags + site.login))

@@ -21,7 +21,7 @@ from rembus_link import ACK, ACKED, OK, PUBLICATION, Link, new_id, url
 
 from perf.lib.beside import link as tcp
 from perf.lib.beside.rows import rembus as wire
-from perf.lib.children import Failed
+from perf.lib.harness.children import Failed
 
 PONG = b"\x8a\x80" + bytes(4)
 PAUSE_EVERY_BYTES = 500_000

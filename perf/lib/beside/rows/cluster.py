@@ -39,7 +39,7 @@ def hand_over(queen: Queen, size: int) -> Step:
         queen.call("ephemeral/push", {"queue": "n", "partition": f"p{chunk.start * WIDTH // size}", "messages": messages})
 
     def step() -> None:
-        queen.peer.stop()
+        queen.peer.close()
         held_bytes = queen.metric("queen_ephemeral_bytes")
         queen.start_peer()
         until(lambda: queen.metric("queen_ephemeral_bytes") < held_bytes * 0.9)

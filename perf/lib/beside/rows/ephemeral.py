@@ -4,7 +4,7 @@ import re
 from collections.abc import Sequence
 from functools import partial
 
-from ...children import Failed
+from ...harness.children import Failed
 from .. import http
 from ..link import expect
 from ..row import Row, Step, asking, chunks, document, duration_s, in_turn, noise

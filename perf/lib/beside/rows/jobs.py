@@ -8,11 +8,12 @@ import random
 import time
 from collections.abc import Callable
 
-from ...children import Failed
+from ...harness.broker import environment
+from ...harness.children import Child, Failed
 from .. import http, kafka
 from ..link import TIMEOUT_S
 from ..row import Row, Step, asking, chunks, duration_s, in_turn
-from ..servers import Child, Needs, Queen, environment, until
+from ..servers import Needs, Queen, until
 from . import durable
 from .kafka import Topic, megabyte
 

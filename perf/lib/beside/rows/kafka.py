@@ -5,7 +5,7 @@ import itertools
 import random
 import struct
 
-from ...children import Failed
+from ...harness.children import Failed
 from .. import kafka
 from ..kafka import array, ask, partitions, request, sized, string
 from ..link import Link, expect

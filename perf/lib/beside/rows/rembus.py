@@ -2,7 +2,7 @@
 
 import struct
 
-from ...children import HOST
+from ...harness.children import HOST
 from ..link import Link, expect
 from ..row import Row, Step, document, in_turn, noise
 from ..servers import Queen

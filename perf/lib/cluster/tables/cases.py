@@ -3,18 +3,15 @@
 # mypy: allow-untyped-calls
 
 import re
-import signal
 import subprocess
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
-from ...children import Failed
-from ...peers import postgres_programs
-from ..brokers import Broker, planned, started
-from ..database import Database, url_at
+from ...harness.children import Failed
+from ...harness.postgres import postgres_programs, url_at
+from ..brokers import Member, planned, started
 from ..faults import SWITCHOVER_S
-from ..relay import Relay
 from ..row import Bench, Measured, Row
 
 LEASE_S = 8
@@ -25,7 +22,7 @@ DELIVERIES = 50
 
 def ack_in_switchover(bench: Bench) -> Iterator[Measured]:
     """One ack is on its way to the database at the cut, and the others come during it, at both brokers."""
-    path = Relay(bench.running, Database(bench).port)
+    path = bench.relay(bench.database().port)
     first, second, _ = started(planned(bench, 3, DATABASE_URL=url_at(path.port)))
 
     def leased(queue: str) -> tuple[str, dict[str, str]]:
@@ -35,17 +32,17 @@ def ack_in_switchover(bench: Bench) -> Iterator[Measured]:
         second.call("ack", second.pop(queue))
         return queue, second.pop(queue)
 
-    def finish(broker: Broker, queue: str, job: dict[str, str]) -> tuple[bool, bool]:
+    def finish(broker: Member, queue: str, job: dict[str, str]) -> tuple[bool, bool]:
         """Waits for the next job. Returns whether the ack has failed, and whether that is the same job again."""
         has_failed = b'"success":true' not in broker.ask("ack", job)[1]
-        popped = broker.child.wait_until(lambda: re.search(rb'"transactionId":"(.*?)"', broker.ask(f"pop/queue/{queue}?batch=1")[1]))
+        popped = broker.wait_until(lambda: re.search(rb'"transactionId":"(.*?)"', broker.ask(f"pop/queue/{queue}?batch=1")[1]))
         return has_failed, popped[1].decode() == job["transactionId"]
 
     under_way, *later = map(leased, "abc")
     path.stall_one(greeting=b"queen commit")
     with ThreadPoolExecutor(3) as pool:
         workers = [pool.submit(finish, second, *under_way)]
-        if not path.has_stalled.wait(10):
+        if not path.has_held.wait(10):
             raise Failed("the ack has not reached the database's connection")
         begun_s = time.monotonic()
         path.cut()
@@ -58,8 +55,8 @@ def ack_in_switchover(bench: Bench) -> Iterator[Measured]:
 
 
 def hang_before_commit(bench: Bench) -> Iterator[Measured]:
-    database = Database(bench)
-    path = Relay(bench.running, database.port)
+    database = bench.database()
+    path = bench.relay(database.port)
     first, _, third = brokers = planned(bench, 3, DATABASE_URL=database.url)
     third.settings["DATABASE_URL"] = url_at(path.port)
 
@@ -68,7 +65,7 @@ def hang_before_commit(bench: Bench) -> Iterator[Measured]:
 
     def write_s(key: str) -> float:
         begun_s = time.monotonic()
-        first.child.wait_until(lambda: b'"success":true' in first.ask("transaction", transaction(key))[1])
+        first.wait_until(lambda: b'"success":true' in first.ask("transaction", transaction(key))[1])
         return time.monotonic() - begun_s
 
     for broker in started(brokers):
@@ -76,9 +73,9 @@ def hang_before_commit(bench: Bench) -> Iterator[Measured]:
     path.stall_one(before=b"Q\0\0\0\x0bCOMMIT\0")
     with ThreadPoolExecutor(1 + len(HELD_KEYS)) as pool:
         pool.submit(third.ask, "transaction", transaction(*HELD_KEYS), 2)
-        if not path.has_stalled.wait(10):
+        if not path.has_held.wait(10):
             raise Failed("the transaction has sent no COMMIT")
-        third.child.process.send_signal(signal.SIGSTOP)
+        third.freeze()
         held = []
         for key in HELD_KEYS:
             held.append(pool.submit(write_s, key))
@@ -89,12 +86,12 @@ def hang_before_commit(bench: Bench) -> Iterator[Measured]:
 
 
 def unlisted(bench: Bench) -> Iterator[Measured]:
-    settings = {"DATABASE_URL": Database(bench).url}
-    fourth = Broker(bench, 4, settings)
+    settings = {"DATABASE_URL": bench.database().url}
+    fourth = Member(bench, 4, settings)
     listed = started(planned(bench, 3, **settings))
     fourth.list_peers([broker.mesh_port for broker in listed])
     fourth.start()
-    fourth.child.wait_until(lambda: fourth.ask("/readyz")[0])
+    fourth.wait_until(lambda: fourth.ask("/readyz")[0])
     # Longer than a broker waits for its peers.
     time.sleep(5)
 
@@ -110,9 +107,9 @@ def unlisted(bench: Bench) -> Iterator[Measured]:
 
 
 def beside_dump(bench: Bench) -> Iterator[Measured]:
-    database = Database(bench, "shared_preload_libraries=pg_stat_statements")
-    database.query("CREATE EXTENSION pg_stat_statements")
-    database.query("CREATE TABLE filler AS SELECT generate_series(1, 500000)")
+    database = bench.database("shared_preload_libraries=pg_stat_statements")
+    database.run("CREATE EXTENSION pg_stat_statements")
+    database.run("CREATE TABLE filler AS SELECT generate_series(1, 500000)")
     first, second, _ = started(planned(bench, 3, DATABASE_URL=database.url))
 
     def pages() -> float:
@@ -121,17 +118,17 @@ def beside_dump(bench: Bench) -> Iterator[Measured]:
             first.call("push", {"items": [{"queue": "busy", "partition": str(number), "payload": 1} for number in range(300)]})
         for number in range(-5, DELIVERIES):
             if number == 0:
-                database.query("SELECT pg_stat_statements_reset()")
+                database.run("SELECT pg_stat_statements_reset()")
             first.push("jobs")
             second.pop("jobs", "wait=true&autoAck=true")
-        return float(database.query("SELECT sum(shared_blks_hit + shared_blks_read) FROM pg_stat_statements")) / DELIVERIES
+        return float(database.run("SELECT sum(shared_blks_hit + shared_blks_read) FROM pg_stat_statements")) / DELIVERIES
 
     alone = pages()
     yield Measured("a delivery reads, without a dump", alone, "pages")
     # Nobody reads its output, so it keeps its snapshot.
     dump = bench.running.enter_context(subprocess.Popen([postgres_programs() / "pg_dump", database.url], stdout=subprocess.PIPE))
     bench.running.callback(dump.kill)
-    first.child.wait_until(lambda: database.query("SELECT 1 FROM pg_stat_activity WHERE query LIKE 'COPY public.filler%'"))
+    first.wait_until(lambda: database.run("SELECT 1 FROM pg_stat_activity WHERE query LIKE 'COPY public.filler%'"))
     # Old versions of rows cannot be pruned under a snapshot.
     yield Measured("during a dump", pages(), "pages", at_most=1.5 * alone)
 

@@ -6,19 +6,16 @@ Both sides go through HAProxy, because loadgen gives its messages ids as soon as
 # mypy: allow-untyped-calls
 
 import dataclasses
-import signal
 import statistics
 import time
 from collections.abc import Iterator
 from typing import Any
 
-from ...children import HOST, Child, answers
+from ...harness.children import HOST, Child, answers, free_port
+from ...harness.postgres import url_at
 from ...need import need_commands
-from ...secured import reserved_port
-from ..brokers import Broker, planned, started
-from ..database import Database, url_at
+from ..brokers import Member, planned, started
 from ..load import FAULTS, Load, target
-from ..relay import Relay
 from ..row import Bench, Measured, Row
 
 # More than one partition delivers in a second.
@@ -34,8 +31,8 @@ class Contest:
     is_encrypted: bool = False
 
     def __call__(self, bench: Bench) -> Iterator[Measured]:
-        database = Database(bench)
-        url = url_at(Relay(bench.running, database.port, self.delay_s).port) if self.delay_s else database.url
+        database = bench.database()
+        url = url_at(bench.relay(database.port, self.delay_s).port) if self.delay_s else database.url
         brokers = started(planned(bench, 3, DATABASE_URL=url, QUEEN_ENCRYPTION_KEY="5a" * 32))
         ports = balancer(bench, brokers[:1]), balancer(bench, brokers)
         pairs = [[self._run(bench, brokers, port) for port in ports] for _ in range(bench.rounds)]
@@ -56,7 +53,7 @@ class Contest:
         for name, counts in ("failed requests", ("errors", "retries")), ("faulty messages", FAULTS):
             yield Measured(name, sum(report[count] for pair in pairs for report in pair for count in counts), at_most=0)
 
-    def _run(self, bench: Bench, brokers: list[Broker], port: int) -> Any:
+    def _run(self, bench: Bench, brokers: list[Member], port: int) -> Any:
         """loadgen's report, with the requests that each broker has `served`, and the load of this process."""
 
         def counts() -> list[float]:
@@ -75,16 +72,16 @@ class Contest:
         return report | report["latency_us"] | {"served": [int(now - then) for now, then in zip(counts(), before)]}
 
 
-def balancer(bench: Bench, brokers: list[Broker]) -> int:
+def balancer(bench: Bench, brokers: list[Member]) -> int:
     """Returns a port whose connections go to these brokers in turn."""
     need_commands({"haproxy": "haproxy"})
-    port = reserved_port(bench.running)
+    port = free_port(bench.running)
     lines = ["global", "nbthread 1", "maxconn 200", "listen brokers", f"bind {HOST}:{port}", "mode tcp", "balance roundrobin"]
     lines += [f"server {broker.name} {HOST}:{broker.port}" for broker in brokers]
     file = bench.directory / f"haproxy-{port}.cfg"
     file.write_text("\n".join(lines) + "\n")
     proxy = Child("HAProxy", ["haproxy", "-db", "-f", file])
-    bench.running.callback(proxy.stop, signal.SIGKILL)
+    bench.running.callback(proxy.kill)
     proxy.wait_until(lambda: answers(port))
     return port
 

@@ -11,9 +11,8 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from ...broker import LIMITS
-from ...children import Failed
-from ..brokers import Broker, planned, started
-from ..database import Database
+from ...harness.children import Failed
+from ..brokers import Member, planned, started
 from ..load import Load, target
 from ..row import Bench, Measured, Row
 
@@ -27,7 +26,7 @@ FORWARDED = "queen_ephemeral_forwarded_total"
 PAUSE_S = 1.2
 
 
-def queues(broker: Broker) -> Any:
+def queues(broker: Member) -> Any:
     return broker.call("ephemeral/queues")["queues"]
 
 
@@ -60,7 +59,7 @@ def forwarding(bench: Bench) -> Iterator[Measured]:
 def hand_over(bench: Bench) -> Iterator[Measured]:
     leaving, staying = started(planned(bench, 2, QUEEN_SHUTDOWN_GRACE_MS=str(GRACE_MS), **LIMITS))
 
-    def push(broker: Broker, partition: str, count: int) -> None:
+    def push(broker: Member, partition: str, count: int) -> None:
         messages = [{"payload": "x" * (MESSAGE_BYTES - 2)}] * count
         broker.call("ephemeral/push", {"queue": "moved", "partition": partition, "messages": messages})
 
@@ -77,7 +76,7 @@ def hand_over(bench: Bench) -> Iterator[Measured]:
     for _ in range(MOVED_MESSAGES // MESSAGES_PER_PUSH):
         push(leaving, next(partitions), MESSAGES_PER_PUSH)
     signalled_s, longest_s = time.monotonic(), 0.0
-    leaving.child.process.terminate()
+    leaving.process.terminate()
 
     def probe() -> object:
         nonlocal longest_s
@@ -85,9 +84,9 @@ def hand_over(bench: Bench) -> Iterator[Measured]:
         push(staying, partition, 1)
         pop(partition)
         longest_s = max(longest_s, time.monotonic() - begun_s)
-        return re.search(r"handed over rings=\d+", leaving.child.output_text())
+        return re.search(r"handed over rings=\d+", leaving.output_text())
 
-    leaving.child.wait_until(probe)
+    leaving.wait_until(probe)
     yield Measured("duration", time.monotonic() - signalled_s, "s", at_most=1.5)
     yield Measured("longest push and pop", longest_s * 1e3, "ms", at_most=100)
     if (arrived := sum(queue["depth"] for queue in queues(staying))) != MOVED_MESSAGES:
@@ -96,11 +95,11 @@ def hand_over(bench: Bench) -> Iterator[Measured]:
 
 def wakes(bench: Bench) -> Iterator[Measured]:
     """From the response to a push until that to the pop, which may come first."""
-    linked = started(planned(bench, 2, DATABASE_URL=Database(bench).url))
-    apart = started(planned(bench, 2, DATABASE_URL=Database(bench).url, QUEEN_SYNC_ENABLED="0"))
+    linked = started(planned(bench, 2, DATABASE_URL=bench.database().url))
+    apart = started(planned(bench, 2, DATABASE_URL=bench.database().url, QUEEN_SYNC_ENABLED="0"))
     sides = {"at the same broker": [linked[1]] * 2, "at the other broker": linked, "there, without the mesh": apart}
 
-    def delay_ms(pushed_to: Broker, waits_at: Broker) -> float:
+    def delay_ms(pushed_to: Member, waits_at: Member) -> float:
         queue = f"q{time.monotonic_ns()}"
 
         def take() -> float:

@@ -12,10 +12,9 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from ...children import Failed
-from ...database_proxy import DatabaseProxy
-from ..brokers import Broker, planned, started
-from ..database import Database
+from ...harness.children import Failed
+from ...harness.relay import DatabaseProxy
+from ..brokers import Member, planned, started
 from ..kafka_client import TIMEOUT_S, config_for, library, new_topic
 from ..row import Bench, Measured, Row
 
@@ -27,8 +26,8 @@ SETTLE_S = 0.06
 Steps = Iterator[tuple[str, int, Callable[[], object]]]
 
 
-def count(steps: Callable[[Bench, list[Broker]], Steps], size: int, bench: Bench) -> Iterator[Measured]:
-    proxy = bench.running.enter_context(DatabaseProxy(Database(bench).url))
+def count(steps: Callable[[Bench, list[Member]], Steps], size: int, bench: Bench) -> Iterator[Measured]:
+    proxy = bench.running.enter_context(DatabaseProxy(bench.database().url))
     counts: dict[tuple[str, int], list[int]] = collections.defaultdict(list)
     for name, wanted, action in steps(bench, started(planned(bench, size, DATABASE_URL=proxy.url))):
         time.sleep(SETTLE_S)
@@ -37,7 +36,7 @@ def count(steps: Callable[[Bench, list[Broker]], Steps], size: int, bench: Bench
         yield Measured(name, statistics.median(found), at_most=wanted, rounds=found, note=str(found))
 
 
-def http(bench: Bench, brokers: list[Broker]) -> Steps:
+def http(bench: Bench, brokers: list[Member]) -> Steps:
     turns, pool = itertools.cycle(brokers), bench.running.enter_context(ThreadPoolExecutor(1))
 
     def wanted(across: int) -> int:
@@ -66,10 +65,10 @@ def http(bench: Bench, brokers: list[Broker]) -> Steps:
     return warmed([cycle] * REPEATS)
 
 
-def kafka(bench: Bench, brokers: list[Broker]) -> Steps:
+def kafka(bench: Bench, brokers: list[Member]) -> Steps:
     """Each repeat takes the partition of another leader, so that most are not at the coordinator."""
     for broker in brokers:
-        broker.child.wait_until(lambda broker=broker: broker.metric("queen_kafka_nodes") == len(brokers))
+        broker.wait_for_kafka_nodes(len(brokers))
     config = config_for(*(broker.kafka_port for broker in brokers))
     source, sink = (new_topic(config, REPEATS, len(brokers)) for _ in range(2))
     consumer = library().Consumer(config | {"group.id": "g", "enable.auto.commit": False, "fetch.wait.max.ms": 10_000})

@@ -81,7 +81,7 @@ class Reference(Oracle):
         try:
             self._warm_up()
         except BaseException:
-            self.stop()
+            self.close()
             raise
 
     def _format_storage(self, properties):
