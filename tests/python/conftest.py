@@ -5,7 +5,6 @@ and with a directory of its own. The broker has two data shards if the machine h
 """
 
 import asyncio
-import collections
 import contextlib
 import functools
 import gc
@@ -15,16 +14,17 @@ import json
 import math
 import os
 import re
-import socket
 import subprocess
-import tempfile
-import threading
 import time
 import urllib.request
-from pathlib import Path
 
 import pytest
 from queen import Queen
+
+from perf.lib.harness import broker as harness
+from perf.lib.harness.children import TIMEOUT_S, Failed, Process
+from perf.lib.harness.children import free_ports as free_ports
+from perf.lib.harness.postgres import secured_server, server_directory
 
 pytest_plugins = ["kafka_wire", "kafka_facade", "kafka_node", "kafka_groups", "kafka_consumers", "kafka_cluster"]
 pytest_plugins += ["kafka_group_servers", "kafka_applications", "kafka_members", "kafka_modes", "storage_site"]
@@ -33,47 +33,68 @@ pytest.register_assert_rewrite(
     "backups", "encrypted_queues", "kafka_compaction", "kafka_epochs", "outages", "spool_node", "tier_checks", "tier_direct",
 )
 
-TIMEOUT_S = 60
-LISTENING = re.compile(r"listening on \S*:(\d+)")
+COMMON_SETTINGS = {"NO_COLOR": "1", "QUEEN_DATA_CPUS": ",".join(map(str, sorted(os.sched_getaffinity(0))[:2]))}
 
-POSTGRES = Path(__file__).parent.parent / "postgres"
-
-# The sockets that reserve the ports of `free_ports`. No test needs a port for as long as it takes to reserve 200 more.
-_reserved = collections.deque()
-_RESERVED_MAX = 200
 # Cleans up what the tests of this process share.
 _at_exit = contextlib.ExitStack()
 _database_numbers = itertools.count()
 
 
-class Broker:
-    """A running broker."""
+class UnderTest(Process):
+    """One of our programs. At the end of `with` it is killed, and a panic in it fails the test."""
 
-    def __init__(self, data_dir, scheme="http", settings=None, program=None, arguments=(), log=None):
-        cores = sorted(os.sched_getaffinity(0))[:2]
-        environment = {
-            "NO_COLOR": "1",
-            "PORT": "0",
-            "QUEEN_BIND_ADDR": "127.0.0.1",
-            "QUEEN_DATA_DIR": str(data_dir),
-            "QUEEN_DATA_CPUS": ",".join(map(str, cores)),
-            **{name: value for name, value in os.environ.items() if name == "QUEEN_DATA_SHARDS"},
-            **(settings or {}),
-        }
+    is_detached = False
+    # Lines that a restart has taken out of `log`.
+    earlier_log = ()
+
+    def logged(self, *texts):
+        """Waits for lines with all of these texts, and returns them."""
+        return eventually(f"{texts} in the log", lambda: [line for line in self.log if all(text in line for text in texts)])
+
+    def wait_for_log(self, text):
+        """Returns the first line that contains `text`."""
+        return self.logged(text)[0]
+
+    def close(self):
+        self.kill()
+        lines = [*self.earlier_log, *self.log]
+        # pytest shows the output only for tests that fail.
+        print("".join(lines))
+        assert not [line for line in lines if "panicked" in line]
+
+
+class Broker(UnderTest, harness.Broker):
+    """A broker, with nothing in its environment but its settings. One that is None is left out."""
+
+    def __init__(self, data_dir, scheme="http", settings=None, program=None, arguments=(), starts=True):
+        super().__init__("the broker", [], settings or {})
+        self.data_dir, self._arguments = data_dir, arguments
         self._base = f"{scheme}://" + ("127.0.0.1" if scheme == "http" else "localhost")
-        self.log = [] if log is None else log
-        self._listening = threading.Event()
-        self.url = None
-        self._process = subprocess.Popen(
-            [program or os.environ["QUEEN_BIN"], *arguments], env=environment, stdin=subprocess.DEVNULL,
-            stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, errors="replace",
-        )
-        self._reader = threading.Thread(target=self._read_log, daemon=True)
-        self._reader.start()
-        if not self._listening.wait(TIMEOUT_S) or self.url is None:
-            self.kill()
-            raise AssertionError("the broker does not listen:\n" + "".join(self.log))
-        eventually("a healthy broker", self._is_healthy)
+        if starts:
+            self.start(program)
+
+    def environment(self):
+        shards = {"QUEEN_DATA_SHARDS": os.getenv("QUEEN_DATA_SHARDS")}
+        return given(COMMON_SETTINGS | harness.local_settings(self.data_dir) | shards | self.settings)
+
+    def start(self, program=None):
+        """Starts this build or `program`."""
+        self.command = [program or os.environ["QUEEN_BIN"], *self._arguments]
+        super().start()
+        self.wait_until_serving()
+
+    def wait_until_serving(self):
+        try:
+            self.url = f"{self._base}:{self.wait_for_port()}"
+            self.wait_until_ready(self._is_healthy)
+        except Failed as failure:
+            raise AssertionError(failure) from None
+
+    def restart(self, program=None, **settings):
+        """Kills the broker if it still runs, and starts another in its place, with these settings changed."""
+        self.kill()
+        self.settings |= settings
+        self.start(program)
 
     def get(self, target):
         """Sends a GET request and returns the JSON of the response."""
@@ -89,23 +110,6 @@ class Broker:
         rows = self.get("/api/v1/ephemeral/queues")["queues"]
         return next((row for row in rows if row["queue"] == queue), None)
 
-    def stop(self):
-        """Sends SIGTERM, waits for the exit and returns the exit status."""
-        self._process.terminate()
-        return self.wait()
-
-    def wait(self):
-        """Waits for the exit and returns the exit status."""
-        status = self._process.wait(TIMEOUT_S)
-        self._reader.join()
-        return status
-
-    def kill(self):
-        """Kills the broker and waits until it has exited."""
-        self._process.kill()
-        self._process.wait()
-        self._reader.join()
-
     def _is_healthy(self):
         try:
             health = self.get("/health")
@@ -115,32 +119,9 @@ class Broker:
         is_unlisted = health.get("database") == "connected" and "do not list" in str(health.get("degraded"))
         return health["status"] == "healthy" or health.get("database") == "full" or is_unlisted
 
-    def _read_log(self):
-        for line in self._process.stderr:
-            self.log.append(line)
-            found = LISTENING.search(line)
-            if found:
-                self.url = f"{self._base}:{found[1]}"
-                self._listening.set()
-        self._listening.set()
 
-
-def free_ports(count):
-    """Ports for servers whose address must be known before they start, or must outlast a restart. Others use port 0.
-
-    The kernel chooses each, and gives it to no other process and no outgoing connection while a socket stays bound to
-    it. That socket never listens, so a server with SO_REUSEADDR can.
-    """
-    ports = []
-    for _ in range(count):
-        holder = socket.socket()
-        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        holder.bind(("127.0.0.1", 0))
-        ports.append(holder.getsockname()[1])
-        _reserved.append(holder)
-        if len(_reserved) > _RESERVED_MAX:
-            _reserved.popleft().close()
-    return ports
+def given(settings):
+    return {name: str(value) for name, value in settings.items() if value is not None}
 
 
 def eventually(what, probe):
@@ -170,31 +151,18 @@ async def eventually_awaited(what, probe):
 
 @pytest.fixture
 def broker(tmp_path):
-    """A broker that is killed after the test. Its log is shown if the test fails."""
-    broker = Broker(tmp_path)
-    yield broker
-    broker.kill()
-    # pytest shows the output only for tests that fail.
-    print("".join(broker.log))
+    with Broker(tmp_path) as broker:
+        yield broker
 
 
 @functools.cache
-def _servers_directory():
-    directory = Path(_at_exit.enter_context(tempfile.TemporaryDirectory(prefix="queen-")))
-    # The servers may run as another user.
-    directory.chmod(0o755)
-    return directory
+def _template():
+    return _at_exit.enter_context(server_directory()) / "template"
 
 
-@contextlib.contextmanager
 def private_server():
-    """Starts a PostgreSQL server, and gives the URL of its database `postgres`. Its port stays reserved over restarts."""
-    [port] = free_ports(1)
-    directory, template = _servers_directory() / str(port), _servers_directory() / "template"
-    try:
-        yield subprocess.check_output([POSTGRES, "start", directory, str(port), template], text=True).strip()
-    finally:
-        subprocess.run([POSTGRES, "stop", directory], check=True)
+    """Starts a PostgreSQL server, and gives the URL of its database `postgres`."""
+    return secured_server(_template())
 
 
 @functools.cache

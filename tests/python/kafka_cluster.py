@@ -1,11 +1,12 @@
 """Three nodes on one PostgreSQL."""
 
-import subprocess
 
 import pytest
-from conftest import TIMEOUT_S, eventually
+from conftest import eventually
 from kafka_groups import Group
 from kafka_wire import Code, ok
+
+from perf.lib.harness.postgres import query
 
 TTL_S = 3
 # A node keeps this lease on a busy machine, and a test can still wait for its end.
@@ -25,10 +26,6 @@ def cluster_settings(database, node_id):
 def patient_settings(database, node_id):
     """For a node whose lease is not meant to end."""
     return cluster_settings(database, node_id) | {"QUEEN_KAFKA_CLUSTER_TTL_MS": str(LONG_TTL_S * 1000)}
-
-
-def query(database, statement):
-    return subprocess.check_output(["psql", "-qXAt", database, "-c", statement], text=True, timeout=TIMEOUT_S).strip()
 
 
 def without(nodes, node_id):
@@ -52,7 +49,7 @@ def wait_for_coordinator(nodes):
 def kill_and_expire(nodes, node_id):
     """Kills a node and ends its lease, without waiting for that."""
     nodes[node_id].kill()
-    query(nodes[node_id]._settings["DATABASE_URL"], f"DELETE FROM queen.kafka_node WHERE id = {node_id}")
+    query(nodes[node_id].settings["DATABASE_URL"], f"DELETE FROM queen.kafka_node WHERE id = {node_id}")
 
 
 def pytest_configure(config):

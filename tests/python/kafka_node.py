@@ -3,7 +3,6 @@
 import contextlib
 import json
 import os
-import signal
 import sqlite3
 import ssl
 import subprocess
@@ -13,10 +12,13 @@ import uuid
 import pytest
 from conftest import TIMEOUT_S, Broker, eventually, free_ports
 from credentials import SECRET, certify, token
-from kafka_facade import Facade, address_settings, frozen, is_listening, peak_memory_mib
+from deployment import Deployment
+from kafka_facade import Facade, is_listening, peak_memory_mib
 from kafka_wire import LATEST, TOPIC, Wire, ok
 
 from perf.lib.apache_kafka import ApacheKafka
+from perf.lib.harness.broker import address_settings, kafka_settings
+from perf.lib.harness.children import free_port, frozen
 
 # The number of partitions of the topic that the fixture `wire` creates.
 WIDTH = 3
@@ -27,36 +29,24 @@ OPERATOR = token(role="admin")
 SHARED_SETTINGS = ("LOG_LEVEL", "RUST_LOG", "QUEEN_LOG_JSON", "QUEEN_DATA_CPUS")
 
 
-def listener_settings(port):
-    address = f"127.0.0.1:{port}"
-    return {"QUEEN_KAFKA": "true", "QUEEN_KAFKA_ADDR": address, "QUEEN_KAFKA_ADVERTISED_ADDR": address}
-
-
 class Node(Broker):
     """A broker that keeps its Kafka address when it restarts. `ca` is the authority of its certificate, if any."""
 
     def __init__(self, data_dir, ca=None, program=None, flag_host=None, **settings):
-        [self.port] = free_ports(1)
+        self.port = free_port()
         self.address = f"127.0.0.1:{self.port}"
         self.ca = ca
-        self._data_dir = data_dir
-        self._arguments = ["--kafka", f"{flag_host}:{self.port}"] if flag_host else []
-        listener = {} if flag_host else listener_settings(self.port)
-        self._settings = {**listener, "QUEEN_KAFKA_GROUP_JOIN_DELAY_MS": "0", **settings}
-        super().__init__(data_dir, settings=self._settings, program=program, arguments=self._arguments)
+        arguments = ["--kafka", f"{flag_host}:{self.port}"] if flag_host else []
+        listener = {} if flag_host else kafka_settings(self.port)
+        settings = {**listener, "QUEEN_KAFKA_GROUP_JOIN_DELAY_MS": "0", **settings}
+        super().__init__(data_dir, settings=settings, program=program, arguments=arguments)
 
-    def restart(self, program=None):
-        """Kills the broker if it still runs, and starts this build or `program` in its place."""
+    def restart(self, program=None, **settings):
+        """It begins with an empty log."""
         self.kill()
-        print("".join(self.log))
-        super().__init__(self._data_dir, settings=self._settings, program=program, arguments=self._arguments)
-
-    @contextlib.contextmanager
-    def frozen(self):
-        self._process.send_signal(signal.SIGSTOP)
-        os.waitid(os.P_PID, self._process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
-        yield
-        self._process.send_signal(signal.SIGCONT)
+        self.earlier_log = [*self.earlier_log, *self.log]
+        self.log.clear()
+        super().restart(program, **settings)
 
     def connect(self, password=None):
         wire = Wire(self.port, self.ca and ssl.create_default_context(cafile=self.ca))
@@ -104,31 +94,20 @@ class Node(Broker):
     def stored_bytes(self):
         """Stops the broker and returns the size of all segments in its embedded store."""
         self.stop()
-        with contextlib.closing(sqlite3.connect(self._data_dir / "queen.db")) as database:
+        with contextlib.closing(sqlite3.connect(self.data_dir / "queen.db")) as database:
             return database.execute("SELECT sum(coalesce(bytes, length(data))) FROM segment").fetchone()[0]
 
     def peak_memory_mib(self):
-        return peak_memory_mib(self._process.pid)
+        return peak_memory_mib(self.pid)
 
 
 class HttpNode(Node):
     """A broker without a Kafka port. It keeps its HTTP port and its log when it restarts, as facades need it to."""
 
     def __init__(self, data_dir, program=None, **settings):
-        self.log = []
-        self._data_dir = data_dir
-        self._settings = {"PORT": str(free_ports(1)[0]), **settings}
-        self._start_broker(program)
+        Broker.__init__(self, data_dir, settings={"PORT": str(free_port()), **settings}, program=program)
 
-    def restart(self):
-        self.kill()
-        self._start_broker()
-
-    def frozen(self):
-        return frozen(self._process.pid)
-
-    def _start_broker(self, program=None):
-        Broker.__init__(self, self._data_dir, settings=self._settings, program=program, log=self.log)
+    restart = Broker.restart
 
 
 class FacadeNode(Node):
@@ -138,13 +117,13 @@ class FacadeNode(Node):
         own = {name: settings.pop(name) for name in list(settings) if name.startswith(("QUEEN_KAFKA_", "QUEEN_TOKEN"))}
         shared = {name: settings[name] for name in SHARED_SETTINGS if name in settings}
         self.broker = HttpNode(data_dir, program, **settings)
-        self.url, self.log, self.ca, self._data_dir = self.broker.url, self.broker.log, ca, data_dir
+        self.url, self.output, self.ca, self.data_dir = self.broker.url, self.broker.output, ca, data_dir
         try:
-            self.facade = Facade(self.url, ca, log=self.log, **own, **shared)
+            self.facade = Facade(self.url, ca, output=self.output, **own, **shared)
         except BaseException:
             self.broker.kill()
             raise
-        self.port, self.address, self._settings = self.facade.port, self.facade.address, self.facade.settings
+        self.port, self.address, self.settings = self.facade.port, self.facade.address, self.facade.settings
 
     def restart(self):
         self.facade.kill()
@@ -188,7 +167,7 @@ class ChildNode(HttpNode):
         return eventually("a child", lambda: self.get("/status")["kafka"].get("pid"))
 
     def kill(self):
-        was_running = self._process.poll() is None
+        was_running = self.is_running()
         super().kill()
         if was_running:
             eventually("the child to end with its broker", lambda: not is_listening(self.port))
@@ -201,13 +180,9 @@ class ChildNode(HttpNode):
     def peak_memory_mib(self):
         return peak_memory_mib(self.child_pid())
 
-    def _start_broker(self, program=None):
-        super()._start_broker(program)
-        try:
-            eventually("the child's port", lambda: not self._waits or is_listening(self.port))
-        except AssertionError:
-            self.kill()
-            raise AssertionError("the child does not listen:\n" + "".join(self.log)) from None
+    def wait_until_serving(self):
+        super().wait_until_serving()
+        self.wait_until_ready(lambda: not self._waits or is_listening(self.port))
 
 
 NODES = {"shards": Node, "facade": FacadeNode, "child": ChildNode, "http": HttpNode}
@@ -222,17 +197,8 @@ def mode():
 @pytest.fixture
 def start_node(tmp_path, mode):
     """Starts nodes that are killed after the test. A panic in one of them fails the test."""
-    nodes = []
-
-    def start(mode=mode, **options):
-        nodes.append(NODES[mode](tmp_path / f"node-{len(nodes)}", **options))
-        return nodes[-1]
-
-    yield start
-    for node in nodes:
-        node.kill()
-        print("".join(node.log))
-    assert not [line for node in nodes for line in node.log if "panicked" in line]
+    with Deployment(Node, tmp_path) as deployment:
+        yield lambda mode=mode, **options: deployment.start(kind=NODES[mode], **options)
 
 
 @pytest.fixture
@@ -240,7 +206,7 @@ def boot_error(tmp_path):
     """Starts a broker whose boot has to fail, and returns its log."""
 
     def boot(**settings):
-        environment = {"PORT": "0", "QUEEN_DATA_DIR": tmp_path, **listener_settings(*free_ports(1)), **settings}
+        environment = {"PORT": "0", "QUEEN_DATA_DIR": tmp_path, **kafka_settings(free_port()), **settings}
         ended = subprocess.run(
             os.environ["QUEEN_BIN"], env=environment, capture_output=True, text=True, timeout=TIMEOUT_S
         )

@@ -9,10 +9,12 @@ from statistics import median
 import pytest
 from conftest import eventually
 from kafka_batches import batch, values
-from kafka_cluster import CLUSTER_WIDTH, OWNER, TTL_S, patient_settings, query, wait_for_coordinator, without
+from kafka_cluster import CLUSTER_WIDTH, OWNER, TTL_S, patient_settings, wait_for_coordinator, without
 from kafka_consumers import append_numbers, check_progress, wait_for_shares
 from kafka_groups import Group
 from kafka_wire import Code, metadata_request, ok, retried
+
+from perf.lib.harness.postgres import query
 
 
 def test_all_nodes_name_the_same_owners_and_only_the_coordinator_serves_a_group(cluster):

@@ -5,10 +5,11 @@ import time
 import pytest
 from conftest import eventually
 from kafka_batches import batch
-from kafka_cluster import query
 from kafka_groups import ASSIGNMENT, SUBSCRIPTION, Group
 from kafka_node import MEMORY_MAX_MIB, WIDTH
 from kafka_wire import GROUP, TOPIC, VERSIONS, Code, ok
+
+from perf.lib.harness.postgres import query
 
 
 def test_a_group_is_joined_described_left_and_deleted_in_every_version(node, wire):

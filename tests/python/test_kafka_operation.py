@@ -5,8 +5,10 @@ import contextlib
 import pytest
 from credentials import SECRET, certify, token
 from kafka_batches import batch
-from kafka_node import OPERATOR, SASL, listener_settings
+from kafka_node import OPERATOR, SASL
 from kafka_wire import Code, fetched, frame, ok, produce_request, produced
+
+from perf.lib.harness.broker import kafka_settings
 
 # By the name without QUEEN_KAFKA_.
 BAD_VALUES = {
@@ -66,7 +68,7 @@ def test_settings_that_do_not_act_yet_end_the_boot(boot_error):
 
 
 def test_a_second_broker_cannot_share_the_port(node, boot_error):
-    assert str(node.port) in boot_error(**listener_settings(node.port))
+    assert str(node.port) in boot_error(**kafka_settings(node.port))
 
 
 def test_while_kafka_is_off_a_bad_value_is_a_warning_and_nothing_listens(start_node):

@@ -11,7 +11,6 @@ import time
 
 import httpx
 import pytest
-from conftest import Broker, free_ports
 from queen import Queen
 
 ORDERS = "orders"
@@ -27,28 +26,10 @@ RETRY_LIMIT = 2
 TIMEOUT_S = 120
 
 
-class MortalBroker:
-    """A broker that is killed and started again, with the same address and files."""
-
-    def __init__(self, directory):
-        self._directory = directory
-        self._settings = {"PORT": str(free_ports(1)[0])}
-        self.start()
-
-    def start(self):
-        self.running = Broker(self._directory, settings=self._settings)
-
-    def kill_and_start(self):
-        self.running.kill()
-        self.start()
-
-
 @pytest.fixture
-def mortal(tmp_path):
-    broker = MortalBroker(tmp_path)
-    yield broker
-    broker.running.kill()
-    print("".join(broker.running.log))
+def mortal(start_node):
+    """A broker that keeps its address and its files when it restarts."""
+    return start_node("http")
 
 
 async def answered(call, *arguments):
@@ -144,11 +125,11 @@ class Pipeline:
 async def kill_repeatedly(broker):
     for _ in range(KILLS):
         await asyncio.sleep(random.uniform(0.1, 1))
-        await asyncio.to_thread(broker.kill_and_start)
+        await asyncio.to_thread(broker.restart)
 
 
 async def test_each_order_becomes_one_invoice_while_the_broker_is_killed(mortal):
-    async with Queen(mortal.running.url, retry_attempts=5, retry_delay_millis=20) as queen:
+    async with Queen(mortal.url, retry_attempts=5, retry_delay_millis=20) as queen:
         await queen.queue(ORDERS).config({"lease_time": 2, "retry_limit": RETRY_LIMIT}).create()
         pipeline = Pipeline(queen)
         killing = asyncio.ensure_future(kill_repeatedly(mortal))

@@ -668,7 +668,7 @@ async def test_24_administrators_commands(start):
         "a line in the log", lambda: any("other was refused the command shutdown" in line for line in broker.log)
     )
     assert (await boss.command("shutdown"))[2] == OK
-    assert await asyncio.to_thread(broker._process.wait, TIMEOUT_S) == 0
+    assert await asyncio.to_thread(broker.process.wait, TIMEOUT_S) == 0
 
 
 @pytest.mark.parametrize("scheme", [rembus.SIG_RSA, rembus.SIG_ECDSA])
@@ -924,5 +924,5 @@ async def test_a_million_random_frames_leave_the_broker_alive(broker):
             await socket.close()
         await asyncio.gather(*readers)
     assert (await (await Link.open(broker)).call("rid"))[2:] == [OK, "broker"]
-    resident = re.search(r"VmRSS:\s+(\d+) kB", open(f"/proc/{broker._process.pid}/status").read())[1]
+    resident = re.search(r"VmRSS:\s+(\d+) kB", open(f"/proc/{broker.pid}/status").read())[1]
     assert int(resident) < 500_000, f"{resident} kB"

@@ -7,9 +7,7 @@ import asyncio
 import json
 import os
 import pathlib
-import subprocess
 import sys
-import threading
 import time
 import urllib.request
 
@@ -24,6 +22,10 @@ from rembus_link import (
     ACK, ACKED, COMMAND, OK, ONCE, PUBLICATION, REFUSED, RESPONSE, UNAVAILABLE, UNKNOWN_METHOD, Link, new_id, url,
     without_resends,
 )
+from tls_brokers import TlsBroker
+
+from perf.lib.harness.children import Child
+from perf.lib.harness.relay import Relay
 
 OURS, THEIRS = "ours", "theirs"
 
@@ -37,8 +39,10 @@ def home(tmp_path, monkeypatch):
     monkeypatch.setenv("REMBUS_DIR", str(tmp_path / "rembus"))
 
 
-class TheirBroker:
+class TheirBroker(Child):
     """A broker of the published package."""
+
+    is_detached = False
 
     def __init__(self, directory, name, port, above=None, authenticated=False):
         directory.mkdir(parents=True, exist_ok=True)
@@ -47,21 +51,8 @@ class TheirBroker:
         command += ["--authenticated"] if authenticated else []
         environment = {**os.environ, "HOME": str(directory), "REMBUS_DIR": str(directory)}
         self.url = f"http://127.0.0.1:{port}"
-        self._process = subprocess.Popen(
-            command, env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
-        )
-        self.log = []
-        for line in self._process.stdout:
-            if line == "ready\n":
-                break
-            self.log.append(line)
-        else:
-            raise AssertionError("the broker does not start:\n" + "".join(self.log))
-        threading.Thread(target=lambda: self.log.extend(self._process.stdout), daemon=True).start()
-
-    def kill(self):
-        self._process.kill()
-        self._process.wait()
+        super().__init__(name, command, environment)
+        self.wait_until_ready(lambda: "ready\n" in self.log)
 
 
 class Mesh:
@@ -301,44 +292,12 @@ async def test_38_in_a_ring_everything_comes_once_and_ends(mesh, kind):
         await member.component.close()
 
 
-class Cable:
-    """A TCP connection between brokers that can be cut."""
-
-    async def lay(self, port):
-        self.port = port
-        self.is_whole = True
-        self.streams = []
-        self.server = await asyncio.start_server(self.connect, "127.0.0.1", 0)
-        return f"ws://127.0.0.1:{self.server.sockets[0].getsockname()[1]}"
-
-    async def connect(self, reader, writer):
-        if not self.is_whole:
-            return writer.close()
-        far_reader, far_writer = await asyncio.open_connection("127.0.0.1", self.port)
-        self.streams += [writer, far_writer]
-
-        async def copy(source, target):
-            while data := await source.read(65536):
-                target.write(data)
-            target.close()
-
-        await asyncio.gather(copy(reader, far_writer), copy(far_reader, writer), return_exceptions=True)
-
-    def cut(self):
-        self.is_whole = False
-        for stream in self.streams:
-            stream.transport.abort()
-        self.streams = []
-
-    def mend(self):
-        self.is_whole = True
-
-
 @pytest.mark.parametrize("kind", KINDS)
-async def test_39_what_was_published_while_a_link_was_cut_comes_later(mesh, kind, time_factor):
-    cable = Cable()
+async def test_39_what_was_published_while_a_link_was_cut_comes_later(mesh, kind, time_factor, request):
     above = await asyncio.to_thread(mesh.start, "above", kind)
-    below = await asyncio.to_thread(mesh.start, "below", above=[await cable.lay(mesh.port("above"))])
+    cable = Relay(mesh.port("above"))
+    request.addfinalizer(cable.close)
+    below = await asyncio.to_thread(mesh.start, "below", above=[f"ws://127.0.0.1:{cable.port}"])
     heard = []
 
     async def news(value):
@@ -526,10 +485,7 @@ async def test_brokers_on_one_database_store_each_publication_once(mesh, databas
 async def test_a_link_may_be_encrypted(mesh, tmp_path, monkeypatch):
     certify(tmp_path)
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
-    above = Broker(tmp_path / "above", scheme="https", settings={
-        "QUEEN_TLS_CERT": str(tmp_path / "broker.pem"), "QUEEN_TLS_KEY": str(tmp_path / "key.pem"),
-        "QUEEN_REMBUS_NAME": "above", "QUEEN_SYNC_ENABLED": "false",
-    })
+    above = TlsBroker(tmp_path, "above", QUEEN_REMBUS_NAME="above", QUEEN_SYNC_ENABLED="false")
     mesh.brokers["above"] = above
     address = above.url.replace("https", "wss")
     for authority, said in ((None, "cannot reach the broker above"), ("ca.pem", "joined the broker above")):

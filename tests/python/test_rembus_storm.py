@@ -3,7 +3,6 @@
 import asyncio
 import os
 import random
-import signal
 
 import pytest
 import rembus
@@ -116,9 +115,9 @@ async def test_calls_and_publications_arrive_in_a_storm(tmp_path, faults):
             broker = mesh.brokers[name]
             match fault:
                 case "pause":
-                    broker._process.send_signal(signal.SIGSTOP)
+                    broker.freeze()
                     await asyncio.sleep(chance.uniform(0.5, 2))
-                    broker._process.send_signal(signal.SIGCONT)
+                    broker.thaw()
                 case how:
                     await asyncio.to_thread(getattr(broker, how))
                     await asyncio.sleep(chance.uniform(0, 0.5))

@@ -3,27 +3,19 @@
 import time
 
 import pytest
-from conftest import Broker
 from credentials import SECRET, TENANTS, certify, token
 from queen import Queen
+from tls_brokers import TlsBroker
 
 
 @pytest.fixture
 def tls_broker(tmp_path, monkeypatch):
     certify(tmp_path)
-    # Both the client and the requests of this test trust this authority.
+    # The client trusts this authority.
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
-    broker = Broker(tmp_path / "data", scheme="https", settings={
-        "QUEEN_TLS_CERT": str(tmp_path / "broker.pem"),
-        "QUEEN_TLS_KEY": str(tmp_path / "key.pem"),
-        "JWT_ENABLED": "true",
-        "JWT_SECRET": SECRET,
-        "QUEEN_TENANCY_HEADER": "true",
-        "QUEEN_EPHEMERAL_REQUIRE_GRANT": "false",
-    })
-    yield broker
-    broker.kill()
-    print("".join(broker.log))
+    tenants = {"QUEEN_TENANCY_HEADER": "true", "QUEEN_EPHEMERAL_REQUIRE_GRANT": "false"}
+    with TlsBroker(tmp_path, JWT_ENABLED="true", JWT_SECRET=SECRET, **tenants) as broker:
+        yield broker
 
 
 def client(broker, **claims):

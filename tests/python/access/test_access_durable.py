@@ -23,7 +23,7 @@ def unique(name):
     return f"{name}{next(_numbers)}x"
 
 
-class Site(Operator):
+class QueueOperator(Operator):
     """The operator of a broker."""
 
     def user(self, *allowed, denied=(), **members):
@@ -52,12 +52,8 @@ class Site(Operator):
 
 @contextlib.contextmanager
 def running(directory, **settings):
-    broker = Broker(directory, settings=USERS | settings)
-    try:
-        yield Site(broker.url)
-    finally:
-        broker.kill()
-        print("".join(broker.log))
+    with Broker(directory, settings=USERS | settings) as broker:
+        yield QueueOperator(broker.url)
 
 
 @pytest.fixture(scope="module")

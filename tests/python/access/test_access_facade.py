@@ -2,15 +2,11 @@
 
 import contextlib
 import hashlib
-import http.client
-import threading
 import time
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from urllib.parse import urlsplit
 
 import pytest
-from conftest import TIMEOUT_S, eventually
+from conftest import eventually
 from credentials import SECRET, certify, token
 from kafka_batches import batch
 from kafka_clients import Client, ClientFailed, with_clients
@@ -19,12 +15,14 @@ from kafka_transactions import Brokers, Producer
 from kafka_wire import GROUP, LATEST, TOPIC, Code, fetched, ok, request, retried
 from users import OPERATOR_KEY, USERS, Caller, Operator
 
+from perf.lib.harness.http_server import HttpServer, Response, forward
+
 CHECK, KEYS, TRANSACTION = "/auth/check", "/api/v1/kv", "/api/v1/transaction"
 NO_TOPIC, NO_GROUP = Code.TOPIC_AUTHORIZATION_FAILED, Code.GROUP_AUTHORIZATION_FAILED
 SASL = {"QUEEN_KAFKA_SASL": "plain"}
 
 
-class Site:
+class Accounts:
     """A broker with users."""
 
     def __init__(self, broker):
@@ -44,51 +42,30 @@ class Site:
         return self.user(name, ("read", TOPIC), ("read", GROUP, "group"), *more)
 
 
-class Relay(ThreadingHTTPServer):
+class TokenProxy(HttpServer):
     """A proxy that passes tokens on. It answers the paths in `statuses` itself, and lists the paths of all calls."""
 
     def __init__(self, url):
-        super().__init__(("127.0.0.1", 0), Relayed)
-        self.broker, self.url = urlsplit(url).netloc, f"http://127.0.0.1:{self.server_port}"
-        self.statuses, self.paths = {}, []
-        threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
+        super().__init__(self._respond)
+        self._broker_url, self.statuses, self.paths = url, {}, []
 
-    def handle_error(self, request, client_address):
-        """A facade closes connections whenever it likes."""
-
-
-class Relayed(BaseHTTPRequestHandler):
-    protocol_version = "HTTP/1.1"
-
-    def log_message(self, *_):
-        """`Relay.paths` has them all."""
-
-    def serve(self):
-        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        self.server.paths.append(self.path)
-        status, answer = self.server.statuses.get(self.path), b"{}"
-        if not status:
-            with contextlib.closing(http.client.HTTPConnection(self.server.broker, timeout=TIMEOUT_S)) as broker:
-                broker.request(self.command, self.path, body or None, {"Authorization": self.headers["Authorization"]})
-                response = broker.getresponse()
-                status, answer = response.status, response.read()
-        self.wfile.write(f"HTTP/1.1 {status} \r\nContent-Length: {len(answer)}\r\n\r\n".encode() + answer)
-
-
-for _method in "GET", "POST", "DELETE":
-    setattr(Relayed, f"do_{_method}", Relayed.serve)
+    def _respond(self, call):
+        self.paths.append(call.path)
+        if status := self.statuses.get(call.path):
+            return Response(status, {}, b"{}")
+        bearer = {"Authorization": call.headers["Authorization"]}
+        return forward(self._broker_url, call.command, call.path, call.body, bearer)._replace(headers={})
 
 
 @pytest.fixture
 def site(start_node):
-    return Site(start_node(mode="http", **USERS))
+    return Accounts(start_node(mode="http", **USERS))
 
 
 @pytest.fixture
 def relay(site):
-    with Relay(site.url) as relay:
+    with TokenProxy(site.url) as relay:
         yield relay
-        relay.shutdown()
 
 
 def with_topic(facade):
@@ -382,7 +359,7 @@ def test_a_facade_notices_when_users_are_switched_on(start_node, start_facade):
     ok(members[0].wire.create())
     for member in members:
         member.enter()
-    broker._settings |= USERS
+    broker.settings |= USERS
     broker.restart()
     Operator(broker.url).deny("ann", "read", "*", "group")
     for member in members:

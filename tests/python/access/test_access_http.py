@@ -16,9 +16,8 @@ RULES = "/api/v1/access/rules"
 @pytest.fixture
 def node(tmp_path):
     settings = {"JWT_ENABLED": "true", "JWT_SECRET": SECRET, "QUEEN_AUDIT_LOG": str(tmp_path / "audit")}
-    started = Broker(tmp_path / "data", settings=USERS | settings)
-    yield started
-    started.kill()
+    with Broker(tmp_path / "data", settings=USERS | settings) as started:
+        yield started
 
 
 @pytest.fixture
@@ -180,8 +179,7 @@ def test_lists_and_sums_leave_out_what_a_user_may_not_describe(operator):
 def test_reports_name_queues_only_to_who_may_see_them_all(tmp_path):
     skipped = {"JWT_SKIP_PATHS": "/health,/status,/metrics", "QUEEN_SLOW_THRESHOLD_US": "100"}
     for settings, paths in ({}, ["/metrics/prometheus"]), (skipped, ["/metrics/prometheus", "/api/v1/live", "/api/v1/slow"]):
-        node = Broker(tmp_path / str(len(paths)), settings=USERS | settings)
-        try:
+        with Broker(tmp_path / str(len(paths)), settings=USERS | settings) as node:
             operator = Operator(node.url)
             operator.ok("POST", "/api/v1/configure", {"queue": "hidden", "options": {"sla": "99% within 1s"}})
             operator.ok("POST", "/api/v1/push", {"items": [{"queue": "hidden", "payload": 1}] * 2})
@@ -196,8 +194,6 @@ def test_reports_name_queues_only_to_who_may_see_them_all(tmp_path):
                         assert "hidden" not in ignored.ok("GET", path)
                 assert "hidden" not in str(denied.ok("GET", path))
                 assert "hidden" not in str(Caller(node.url, None).call("GET", path))
-        finally:
-            node.kill()
 
 
 @pytest.mark.parametrize("revocation", ["user", "rule", "deny"])
@@ -305,16 +301,13 @@ def test_a_quota_throttles_pushes_and_pops_but_no_ack(operator):
 
 
 def test_the_admin_of_a_tenant_manages_that_tenant_alone(tmp_path):
-    node = Broker(tmp_path, settings=USERS | {"QUEEN_TENANCY_HEADER": "true"})
-    try:
+    with Broker(tmp_path, settings=USERS | {"QUEEN_TENANCY_HEADER": "true"}) as node:
         boss = Operator(node.url, TENANTS[0]).add_user("boss", roles=["admin"])
         Operator(node.url).add_user("elsewhere")
         boss.ok("POST", "/api/v1/access/users", {"name": "ann"})
         assert [user["name"] for user in boss.ok("GET", "/api/v1/access/users")["users"]] == ["ann", "boss"]
         assert boss.call("GET", "/api/v1/system/features")[0] == 403
         assert Caller(node.url, boss.key, TENANTS[1]).call("GET", "/api/v1/access/users")[0] == 403
-    finally:
-        node.kill()
 
 
 def test_wrong_requests_change_nothing_and_say_why(operator):

@@ -29,9 +29,9 @@ from kafka_rights import (
     TOPIC,
     TRANSACTION,
     WRITE,
+    AclSessions,
     Names,
     Rule,
-    Site,
     add_rules,
     bits,
     heartbeat,
@@ -47,7 +47,7 @@ SECRET = Names("secret-topic", "secret-group", "secret-transaction")
 
 @pytest.fixture
 def site(start_node):
-    site = Site(start_node(**SETTINGS, QUEEN_KAFKA_GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS="100"))
+    site = AclSessions(start_node(**SETTINGS, QUEEN_KAFKA_GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS="100"))
     for name in "orders", SECRET.topic:
         ok(site.admin.create(name))
     return site

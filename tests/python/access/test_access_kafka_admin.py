@@ -24,9 +24,9 @@ from kafka_rights import (
     SETTINGS,
     TOPIC,
     WRITE,
+    AclSessions,
     Names,
     Rule,
-    Site,
     acl_filter,
     add_rules,
     creation,
@@ -46,7 +46,7 @@ PRODUCER, CONSUMER = "producer_byte_rate", "consumer_byte_rate"
 
 @pytest.fixture
 def site(start_node, tmp_path):
-    return Site(start_node(**SETTINGS, QUEEN_AUDIT_LOG=str(tmp_path / "audit"), QUEEN_TENANCY_HEADER="true"))
+    return AclSessions(start_node(**SETTINGS, QUEEN_AUDIT_LOG=str(tmp_path / "audit"), QUEEN_TENANCY_HEADER="true"))
 
 
 def wait_for_audit(tmp_path, *texts):

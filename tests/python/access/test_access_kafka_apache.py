@@ -29,10 +29,10 @@ from kafka_rights import (
     TOPIC,
     TRANSACTION,
     WRITE,
+    AclSessions,
     Names,
     Probe,
     Rule,
-    Site,
     add_rules,
     fields_of,
     list_rules,
@@ -67,7 +67,7 @@ def reference():
 
 @pytest.fixture
 def site(start_node):
-    return Site(start_node(**SETTINGS))
+    return AclSessions(start_node(**SETTINGS))
 
 
 def seeded_rules(seed, names):

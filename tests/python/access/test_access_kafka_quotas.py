@@ -1,7 +1,6 @@
 """What a client quota and the other limits hold back, and what they charge, at the listener and at a facade."""
 
 import fcntl
-import signal
 import termios
 
 import pytest
@@ -9,7 +8,7 @@ from conftest import eventually
 from credentials import certify
 from kafka_batches import batch
 from kafka_groups import Group
-from kafka_rights import SETTINGS, TOPIC, TRANSACTION, WRITE, Rule, Site
+from kafka_rights import SETTINGS, TOPIC, TRANSACTION, WRITE, AclSessions, Rule
 from kafka_transactions import TRANSACTIONAL
 from kafka_wire import LATEST, Code, ok, produce_request, produced, request
 from users import OPERATOR_KEY
@@ -23,7 +22,7 @@ ORDERS, OTHER = Rule(WRITE, TOPIC, "orders"), Rule(WRITE, TOPIC, "other")
 
 @pytest.fixture
 def site(start_node):
-    site = Site(start_node(**SETTINGS, QUEEN_JOB_OPTIONS="true"))
+    site = AclSessions(start_node(**SETTINGS, QUEEN_JOB_OPTIONS="true"))
     ok(site.admin.create())
     site.set_rules(ORDERS)
     return site
@@ -166,7 +165,7 @@ def test_a_batch_that_a_facade_holds_is_refused_when_its_rule_is_removed(site, f
 @pytest.mark.parametrize("is_facade", [False, True])
 def test_the_held_records_of_a_producer_without_acks_outlive_it(start_node, start_facade, tmp_path, is_facade, has_tls):
     tls = tls_settings(tmp_path) if has_tls else {}
-    site = Site(start_node(**SETTINGS, **tls, QUEEN_JOB_OPTIONS="true"))
+    site = AclSessions(start_node(**SETTINGS, **tls, QUEEN_JOB_OPTIONS="true"))
     ok(site.admin.create())
     site.operator.ok("POST", "/api/v1/configure", BOUNDED)
     server = start_facade(site.node.url, QUEEN_KAFKA_SASL="plain", **tls) if is_facade else site.node
@@ -175,11 +174,11 @@ def test_the_held_records_of_a_producer_without_acks_outlive_it(start_node, star
     # Closing with an unread response resets the connection, so the next response cannot be sent.
     wire.send(first, request("ApiVersions", 0))
     eventually("the response", lambda: not wire.stays_silent())
-    server._process.send_signal(signal.SIGSTOP)
+    server.freeze()
     wire.send(request("ApiVersions", 0), *backlog)
     eventually("an empty socket", lambda: not any(fcntl.ioctl(wire.socket, termios.TIOCOUTQ, bytes(4))))
     wire.socket.close()
-    server._process.send_signal(signal.SIGCONT)
+    server.thaw()
     eventually("the wait", lambda: any("maxSize" in line and "throttled" in line for line in server.log))
     site.operator.ok("POST", "/api/v1/configure", UNBOUNDED)
     eventually("all records", lambda: site.admin.ends() == {0: len(values)})

@@ -32,13 +32,10 @@ FAILED = Code.SASL_AUTHENTICATION_FAILED
 def node(tmp_path_factory):
     """A broker with tenants and JWT, the user ann, and TOPIC. Tests that change a user add their own."""
     more = {"QUEEN_TENANCY_HEADER": "true", "JWT_ENABLED": "true", "JWT_SECRET": SECRET, "LOG_LEVEL": "debug"}
-    node = Node(tmp_path_factory.mktemp("node"), **SETTINGS, **more)
-    try:
+    with Node(tmp_path_factory.mktemp("node"), **SETTINGS, **more) as node:
         add_user(node, "ann")
         ok(node.connect(OPERATOR_KEY).create())
         yield node
-    finally:
-        node.kill()
     assert not [line for line in node.log if any(text in line for text in ("panicked", PASSWORD, OPERATOR_KEY))]
 
 

@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 import websockets
 from confluent_kafka import Producer
-from conftest import TIMEOUT_S, Broker, eventually
+from conftest import TIMEOUT_S, eventually
 from credentials import certify
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
@@ -19,7 +19,7 @@ from kafka_batches import batch
 from kafka_wire import TOPIC, Code, Wire, fetch_request, ok, request
 from logins import ALL_MECHANISMS, PASSWORD, Scram, certify_client, is_served, kafka_tls
 from rembus_link import OK, REFUSED, Link
-from store_features import logged
+from tls_brokers import TlsBroker
 from users import OPERATOR_KEY, USERS, Operator
 
 # As OpenSSL takes a subject, and as Kafka writes it.
@@ -140,7 +140,7 @@ def test_sighup_reads_the_authorities_again(start, ca, ann, stranger):
     authorities.write_text(ca.read_text())
     node = start(QUEEN_KAFKA_TLS_CLIENT_CA=authorities)
     authorities.write_text(stranger[1].read_text())
-    node._process.send_signal(signal.SIGHUP)
+    node.process.send_signal(signal.SIGHUP)
     eventually("the reload", lambda: any("SIGHUP: reloaded" in line for line in node.log))
     assert [is_served(Wire(node.port, context)) for context in (ann, stranger[0])] == [False, True]
 
@@ -163,11 +163,8 @@ def test_a_sasl_login_wins_over_a_certificate_and_needs_none(start, ann):
 def broker(ca, monkeypatch):
     """A broker whose HTTP port takes certificates."""
     monkeypatch.setenv("SSL_CERT_FILE", str(ca))
-    tls = {"QUEEN_TLS_CERT": ca.with_name("broker.pem"), "QUEEN_TLS_KEY": ca.with_name("key.pem")}
-    broker = Broker(ca.parent / "data", scheme="https", settings={**USERS, **tls, "QUEEN_TLS_CLIENT_CA": ca})
-    yield broker
-    broker.kill()
-    print("".join(broker.log))
+    with TlsBroker(ca.parent, **USERS, QUEEN_TLS_CLIENT_CA=ca) as broker:
+        yield broker
 
 
 def test_over_http_a_certificate_is_a_credential_and_a_token_wins(broker, ca, ann, stranger):
@@ -197,9 +194,7 @@ async def test_a_removed_authority_ends_its_connections_in_every_protocol(start,
     authorities = ca.with_name("authorities.pem")
     authorities.write_text(ca.read_text() + stranger[1].read_text())
     node = start(QUEEN_KAFKA_TLS_CLIENT_CA=authorities)
-    tls = {"QUEEN_TLS_CERT": ca.with_name("broker.pem"), "QUEEN_TLS_KEY": ca.with_name("key.pem")}
-    broker = Broker(ca.parent / "https", scheme="https", settings={**USERS, **tls, "QUEEN_TLS_CLIENT_CA": authorities})
-    try:
+    with TlsBroker(ca.parent, "https", **USERS, QUEEN_TLS_CLIENT_CA=authorities) as broker:
         for server in node, broker:
             Operator(server.url).add_user("ann", subjects=["CN=ann,O=shop"], roles=["admin"])
         contexts, address = (ann, stranger[0], stranger[0]), urllib.parse.urlsplit(broker.url).netloc
@@ -220,8 +215,8 @@ async def test_a_removed_authority_ends_its_connections_in_every_protocol(start,
 
         authorities.write_text(ca.read_text())
         for server in node, broker:
-            server._process.send_signal(signal.SIGHUP)
-            logged(server, "SIGHUP: reloaded")
+            server.process.send_signal(signal.SIGHUP)
+            server.logged("SIGHUP: reloaded")
         Operator(broker.url).ok("POST", "/api/v1/ephemeral/push", {"queue": "q", "messages": [{"payload": 1}]})
         assert [connection.sock.recv(1) for connection in connections[:0:-1]] == [b"", b""]
         assert json.load(connections[0].getresponse())["messages"]
@@ -230,8 +225,6 @@ async def test_a_removed_authority_ends_its_connections_in_every_protocol(start,
             await links[1].receive()
         assert (await links[0].command("subscribe", TOPIC))[2] == OK
         await links[0].socket.close()
-    finally:
-        broker.kill()
 
 
 def test_a_subject_matches_as_tools_print_it_and_the_exact_one_wins(broker, ca):

@@ -7,11 +7,13 @@ import pytest
 from conftest import eventually, free_ports
 from credentials import SECRET, certify
 from kafka_batches import batch
-from kafka_cluster import patient_settings, query
+from kafka_cluster import patient_settings
 from kafka_groups import Group
 from kafka_wire import BROKER_RESOURCE, Code, Wire, metadata_request, ok, request
 from logins import PASSWORD, SHA_512, Scram, is_served
 from users import OPERATOR_KEY, USERS, Operator
+
+from perf.lib.harness.postgres import query
 
 EXTRA = "QUEEN_KAFKA_EXTRA_LISTENERS"
 

@@ -33,6 +33,7 @@ from rembus_link import (
     new_id,
     url,
 )
+from tls_brokers import TlsBroker
 from users import OPERATOR_KEY, USERS, Operator
 
 KEY = ec.generate_private_key(ec.SECP256R1())
@@ -307,9 +308,7 @@ async def test_a_certificate_is_its_user_unless_there_is_a_token(tmp_path, monke
     openssl(tmp_path, "x509", "-req", "-in", "ann.csr", "-CA", "ca.pem", "-CAkey", "ca.key", "-extfile", "use", "-out", "ann.pem")
     monkeypatch.setattr(urllib.request, "_opener", None)
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
-    files = {"QUEEN_TLS_CERT": "broker.pem", "QUEEN_TLS_KEY": "key.pem", "QUEEN_TLS_CLIENT_CA": "ca.pem"}
-    broker = Broker(tmp_path / "data", "https", USERS | {name: str(tmp_path / file) for name, file in files.items()})
-    try:
+    with TlsBroker(tmp_path, **USERS, QUEEN_TLS_CLIENT_CA=tmp_path / "ca.pem") as broker:
         operator, context = Operator(broker.url), ssl.create_default_context()
         context.load_cert_chain(tmp_path / "ann.pem", tmp_path / "ann.key")
         unlisted = await Link.open(broker, ssl=context)
@@ -320,8 +319,6 @@ async def test_a_certificate_is_its_user_unless_there_is_a_token(tmp_path, monke
         assert "User:bob needs" in (await bob.command("subscribe", "news"))[3]
         operator.ok("PUT", "/api/v1/access/users/ann", {"subjects": []})
         assert await close_of(ann) == 1008
-    finally:
-        broker.kill()
 
 
 async def test_a_publication_reaches_a_queue_only_with_write_and_never_an_inbox(broker, operator):
@@ -347,8 +344,7 @@ async def test_a_publication_reaches_a_queue_only_with_write_and_never_an_inbox(
 
 
 async def test_a_removed_or_expired_credential_closes_its_links_and_a_removed_user_loses_its_keys(tmp_path):
-    broker = Broker(tmp_path, settings=USERS)
-    try:
+    with Broker(tmp_path, settings=USERS) as broker:
         operator = Operator(broker.url)
         first = user(operator, "ann", names=["one", "two"])
         keys = "/api/v1/access/users/ann/keys"
@@ -359,7 +355,7 @@ async def test_a_removed_or_expired_credential_closes_its_links_and_a_removed_us
         assert [await close_of(by_api_key), await close_of(short)] == [1008] * 2
         assert (await one.call("rid"))[2] == OK
         broker.stop()
-        broker = Broker(tmp_path, settings=USERS)
+        broker.start()
         operator = Operator(broker.url)
         one = await by_key(broker, "one")
         assert "User:ann needs" in (await one.call("add"))[3]
@@ -372,8 +368,6 @@ async def test_a_removed_or_expired_credential_closes_its_links_and_a_removed_us
             return await register(broker, "two", again) == [OK]
 
         await eventually_awaited("a name without a key", is_free)
-    finally:
-        broker.kill()
 
 
 async def test_open_links_and_the_pin_are_anonymous_and_a_token_has_no_stored_role(start):  # noqa: F811

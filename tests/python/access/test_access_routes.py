@@ -111,8 +111,7 @@ def routes(operator, message):
 @pytest.mark.parametrize("roles", [None, ["admin"], ["read-write"]], ids=["operator", "admin", "read-write"])
 def test_every_handler_checks_the_rights_in_its_row(tmp_path, roles):
     """One that does not answers 500. Requests that name nothing, and other views of a route, take other ways through it."""
-    node = Broker(tmp_path, settings=USERS)
-    try:
+    with Broker(tmp_path, settings=USERS) as node:
         operator = Operator(node.url)
         message, caller = fill(operator), operator.add_user("ann", roles=roles) if roles else operator
         every = sorted((request for _, _, request in routes(operator, message)), key=lambda it: it[0] == "DELETE")
@@ -125,14 +124,11 @@ def test_every_handler_checks_the_rights_in_its_row(tmp_path, roles):
         answers = [(request, caller.call(*request)) for request in others + every + every]
         assert [(request, answer) for request, answer in answers if "internal_error" in json.dumps(answer)
                 and request[1] != "/metrics/prometheus"] == []
-    finally:
-        node.kill()
 
 
 def test_every_administrative_route_has_one_audit_line(tmp_path):
     audit = tmp_path / "audit"
-    node = Broker(tmp_path, settings=USERS | {"QUEEN_AUDIT_LOG": str(audit)})
-    try:
+    with Broker(tmp_path, settings=USERS | {"QUEEN_AUDIT_LOG": str(audit)}) as node:
         operator = Operator(node.url)
         message, ann, expected = fill(operator), operator.add_user("ann", roles=["admin"]), []
         for name, _, request in routes(operator, message):
@@ -145,13 +141,10 @@ def test_every_administrative_route_has_one_audit_line(tmp_path):
 
         eventually("the last line", lambda: expected[-1] in actions())
         assert sorted(actions()) == sorted(expected)
-    finally:
-        node.kill()
 
 
 def test_a_user_without_rights_is_refused_or_shown_nothing_on_every_route(tmp_path):
-    node = Broker(tmp_path, settings=USERS)
-    try:
+    with Broker(tmp_path, settings=USERS) as node:
         operator = Operator(node.url)
         message, nobody = fill(operator), operator.add_user("nobody")
         sent, walked, wrong = requests(message), set(), {}
@@ -167,8 +160,6 @@ def test_a_user_without_rights_is_refused_or_shown_nothing_on_every_route(tmp_pa
                 wrong[name] = status, text[:300]
         assert wrong == {}
         assert walked > set(sent) | OPEN | SKIPPED
-    finally:
-        node.kill()
 
 
 def is_filtered(name, operation, answer):

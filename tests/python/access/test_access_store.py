@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import os
-import sqlite3
 import subprocess
 import time
 import uuid
@@ -14,14 +13,17 @@ import websockets
 from backups import backed_up
 from conftest import TIMEOUT_S, eventually, eventually_async, free_ports
 from credentials import SECRET
+from deployment import Deployment
 from kafka_node import HttpNode
 from kafka_wire import ok
 from mesh_nodes import PATIENT
 from outages import outage
 from queen import Queen
 from rembus_link import Link
-from store_features import logged, pooled  # noqa: F401
+from store_features import pooled  # noqa: F401
 from users import OPERATOR_KEY, USERS, Caller, Operator
+
+from perf.lib.harness.broker import mesh_settings
 
 ACCESS = "/api/v1/access"
 TENANT = str(uuid.UUID(int=7))
@@ -32,18 +34,20 @@ MOSTLY_SQLITE = pytest.mark.parametrize("store", ["sqlite", pytest.param("postgr
 MESSAGE = {"queue": "q", "messages": [{"payload": 1}]}
 
 
-class Site:
-    """Brokers on one store, without a mesh. With SQLite they share the data directory, so only one runs at a time."""
+class UserDeployment(Deployment):
+    """Brokers without a mesh. With SQLite they share the data directory, so only one runs at a time."""
 
     def __init__(self, tmp_path, settings):
-        self.nodes, self.settings, self._tmp_path = [], settings, tmp_path
-        self.url, self.data_dir = settings.get("DATABASE_URL"), tmp_path / "data"
+        super().__init__(HttpNode, tmp_path, settings.get("DATABASE_URL"), **settings)
+        self.data_dir = tmp_path / "data"
 
-    def start(self, users=USERS, kind=HttpNode, **settings):
+    def next_data_dir(self):
+        return self.directory / f"data-{len(self.nodes)}" if self.database else self.data_dir
+
+    def start(self, users=USERS, **settings):
         """The node's `admin` is an operator."""
-        node = kind(self._tmp_path / f"data-{len(self.nodes)}" if self.url else self.data_dir, **self.settings | users | settings)
+        node = super().start(**users | settings)
         node.admin = Operator(node.url)
-        self.nodes.append(node)
         return node
 
     def refusal(self, users):
@@ -55,20 +59,6 @@ class Site:
         assert "listening on" not in ended.stderr and "panicked" not in ended.stderr, ended.stderr
         return ended.returncode, ended.stderr
 
-    def sql(self, statement):
-        """Runs a statement in which @ stands for the schema, and returns the first value."""
-        if self.url:
-            command = ["psql", "-qXAt", "-v", "ON_ERROR_STOP=1", self.url, "-c", statement.replace("@", "queen.")]
-            return subprocess.check_output(command, text=True, timeout=TIMEOUT_S).strip()
-        with contextlib.closing(sqlite3.connect(self.data_dir / "queen.db", isolation_level=None)) as database:
-            return next((str(row[0]) for row in database.execute(statement.replace("@", ""))), "")
-
-    def close(self):
-        for node in self.nodes:
-            node.kill()
-            print("".join(node.log))
-        assert not [line for node in self.nodes for line in node.log if "panicked" in line]
-
 
 class UnreadyNode(HttpNode):
     """A broker that starts without its database."""
@@ -79,13 +69,13 @@ class UnreadyNode(HttpNode):
 
 @pytest.fixture
 def site(tmp_path, store):
-    with contextlib.closing(Site(tmp_path, store)) as site:
+    with UserDeployment(tmp_path, store) as site:
         yield site
 
 
 @pytest.fixture
 def cluster(tmp_path, database):
-    with contextlib.closing(Site(tmp_path, {"DATABASE_URL": database})) as site:
+    with UserDeployment(tmp_path, {"DATABASE_URL": database}) as site:
         yield site
 
 
@@ -171,7 +161,7 @@ def test_a_change_is_read_without_the_rows_before_it(cluster):
 def test_in_an_outage_the_last_table_holds_and_a_new_broker_waits_for_its_first(cluster):
     node = cluster.start()
     ann = node.admin.add_user("ann", roles=["read-write"])
-    with outage(cluster.url):
+    with outage(cluster.database):
         status, refusal = node.admin.call("DELETE", f"{ACCESS}/users/ann")
         assert (status, refusal["code"]) == (503, "store_unavailable") and "Nothing was changed" in refusal["error"]
         late, lacking = cluster.start(kind=UnreadyNode), cluster.start({}, kind=UnreadyNode)
@@ -180,7 +170,7 @@ def test_in_an_outage_the_last_table_holds_and_a_new_broker_waits_for_its_first(
         assert [broker.admin.call("GET", "/readyz")[0] for broker in (node, late)] == [200, 503]
         assert late.admin.call("POST", f"{ACCESS}/users", {"name": "ann"})[0] == 503
     eventually("the users", lambda: status_at(late, ann) == 200)
-    logged(lacking, "refusing all clients")
+    lacking.logged("refusing all clients")
     eventually("an edit", lambda: node.admin.call("DELETE", f"{ACCESS}/users/ann")[0] == 200)
     eventually("the removal", lambda: status_at(late, ann) == 401)
 
@@ -215,7 +205,7 @@ def test_a_broker_warns_of_a_user_whose_removal_the_store_has_lost(cluster, late
         for name in later:
             writer.admin.add_user(name)
     for node in reader, writer:
-        [warning] = logged(node, "has lost changes")
+        [warning] = node.logged("has lost changes")
         assert "WARN" in warning and '"ann"' in warning
 
 
@@ -244,7 +234,7 @@ def test_the_empty_tables_of_a_dump_that_is_being_restored_do_not_count(cluster)
     ann = node.admin.add_user("ann")
     cluster.sql("""CREATE TABLE head AS TABLE @access_head;
         ALTER TABLE @access_head DROP CONSTRAINT access_head_pkey; DELETE FROM @access_head""")
-    logged(node, "missing or incomplete")
+    node.logged("missing or incomplete")
     assert status_at(node, ann) == 200
     cluster.sql("INSERT INTO @access_head TABLE head; ALTER TABLE @access_head ADD PRIMARY KEY (tenant)")
     eventually("an edit", lambda: node.admin.call("DELETE", f"{ACCESS}/users/ann")[0] == 200)
@@ -253,7 +243,7 @@ def test_the_empty_tables_of_a_dump_that_is_being_restored_do_not_count(cluster)
 def test_old_removals_are_dropped_and_a_broker_that_has_missed_one_catches_up(site):
     writer = site.start()
     ann = writer.admin.add_user("ann")
-    reader = site.url and site.start()
+    reader = site.database and site.start()
     with reader.frozen() if reader else contextlib.nullcontext():
         writer.admin.add_user("bob")
         writer.admin.remove_user("ann")
@@ -299,7 +289,7 @@ def test_damage_leaves_a_running_broker_its_table_and_other_tenants_their_change
     with reader.frozen():
         writer.admin.deny("ann", "write", "orders")
         cluster.sql("UPDATE @access_entry SET change = '{' WHERE version = 2")
-    logged(reader, "the row of version 2 cannot be decoded")
+    reader.logged("the row of version 2 cannot be decoded")
     eventually("the health to say so", lambda: "damaged" in str(reader.get("/health").get("degraded")))
     status, refusal = reader.admin.call("POST", f"{ACCESS}/users", {"name": "bob"})
     assert status == 503 and "damaged" in refusal["error"]
@@ -401,7 +391,7 @@ def test_a_broker_without_users_that_starts_in_an_outage_delivers_nothing_while_
     admin = cluster.start().admin
     admin.add_user("ann")
     admin.ok("POST", "/api/v1/push", {"items": [{"queue": "private", "payload": 1}]})
-    with outage(cluster.url):
+    with outage(cluster.database):
         anybody = Caller(cluster.start({}, kind=UnreadyNode).url, None)
 
     def is_refused_for_good():
@@ -429,7 +419,7 @@ async def test_a_running_broker_without_users_refuses_all_clients_while_the_stor
     status, readiness = anybody.call("GET", "/readyz")
     assert status == 503 and "QUEEN_USERS" in readiness["degraded"][0]
     assert anybody.call("GET", "/livez")[0] == 200
-    logged(node, "refusing all clients")
+    node.logged("refusing all clients")
     for connect in lambda: wire, node.connect:
         with pytest.raises(ConnectionError):
             connect().create("refused", 1)
@@ -453,8 +443,8 @@ def test_no_secret_is_in_the_store_a_backup_the_log_or_the_audit_file(site, tmp_
     assert node.admin.call("POST", f"{ACCESS}/users", {"name": "marker-of-ann", "password": passwords[2]})[0] == 409
     second_key = node.admin.ok("POST", f"{ACCESS}/users/marker-of-ann/keys", {})["apiKey"]
     assert status_at(node, ann) == 200
-    if site.url:
-        subprocess.run(["pg_dump", site.url, "-f", tmp_path / "backup"], check=True, timeout=TIMEOUT_S)
+    if site.database:
+        subprocess.run(["pg_dump", site.database, "-f", tmp_path / "backup"], check=True, timeout=TIMEOUT_S)
     else:
         backed_up(site.data_dir, tmp_path / "backup")
     node.stop()
@@ -466,11 +456,11 @@ def test_no_secret_is_in_the_store_a_backup_the_log_or_the_audit_file(site, tmp_
         content = path.read_bytes()
         assert not [secret for secret in secrets if secret.encode() in content], path
         with_name |= {path.relative_to(tmp_path).parts[0]} if b"marker-of-ann" in content else set()
-    assert with_name >= {"audit", "backup"} | (set() if site.url else {"data"}), "the search would find a secret"
+    assert with_name >= {"audit", "backup"} | (set() if site.database else {"data"}), "the search would find a secret"
 
 
 def test_a_restore_brings_back_the_users_of_the_backup(tmp_path):
-    with contextlib.closing(Site(tmp_path, {})) as site:
+    with UserDeployment(tmp_path, {}) as site:
         node = site.start()
         ann = node.admin.add_user("ann")
         backed_up(site.data_dir, tmp_path / "backup")
@@ -492,19 +482,17 @@ def test_users_are_kept_through_a_pooler(cluster, pooled):  # noqa: F811
 def test_a_mesh_without_postgres_says_that_its_brokers_share_no_users(tmp_path):
     [own, peer] = free_ports(2)
     mesh = {"QUEEN_MESH_PEERS": f"127.0.0.1:{peer}", "QUEEN_MESH_PORT": str(own), "QUEEN_MESH_BIND_ADDR": "127.0.0.1"}
-    with contextlib.closing(Site(tmp_path, mesh)) as site:
+    with UserDeployment(tmp_path, mesh) as site:
         node = site.start(QUEEN_TENANCY_HEADER="true")
-        logged(node, "each broker has its own users and rules")
+        node.logged("each broker has its own users and rules")
         assert not [line for line in node.log if "anyone who reaches the port can act for any tenant" in line]
 
 
 def test_a_member_without_users_holds_and_gets_no_message_while_another_has_a_user(tmp_path):
-    ports = free_ports(3)
-    mesh = {"QUEEN_MESH_PEERS": ",".join(f"127.0.0.1:{port}" for port in ports), "QUEEN_MESH_BIND_ADDR": "127.0.0.1"}
-    with contextlib.closing(Site(tmp_path, mesh | PATIENT | {"QUEEN_SYNC_SECRET": SECRET})) as site:
-        for name, port in zip("abc", ports, strict=True):
+    with UserDeployment(tmp_path, PATIENT) as site:
+        for name, mesh in zip("abc", mesh_settings("abc", lists_itself=True), strict=True):
             site.data_dir = tmp_path / name
-            site.start({} if name == "c" else USERS, QUEEN_SERVER_ID=name, QUEEN_MESH_PORT=str(port))
+            site.start({} if name == "c" else USERS, **mesh)
         first, _, lacking = site.nodes
 
         def until_members(count):
@@ -521,7 +509,7 @@ def test_a_member_without_users_holds_and_gets_no_message_while_another_has_a_us
             eventually("a push", lambda body=body: first.admin.call("POST", "/api/v1/ephemeral/push", body)[0] == 201)
         first.admin.add_user("ann")
         until_members(2)
-        logged(lacking, "restart this one with QUEEN_USERS=true")
+        lacking.logged("restart this one with QUEEN_USERS=true")
         assert {pop(lacking, number)[0] for number in range(24)} == {503}
         assert lacking.admin.call("GET", "/readyz")[0] == 503
         for number in range(24):
@@ -540,7 +528,7 @@ def test_a_tenant_with_10_000_users_and_100_000_rules_is_loaded_followed_and_emp
     node = site.start()
     node.admin.add_user("first", password="pencil", apiKey=False)
     # A request for each user would take minutes.
-    entry = "sha256(n::text::bytea)" if site.url else "randomblob(32)"
+    entry = "sha256(n::text::bytea)" if site.database else "randomblob(32)"
     site.sql(f"""WITH RECURSIVE numbers(n) AS (SELECT 2 UNION ALL SELECT n + 1 FROM numbers WHERE n < 9999)
         INSERT INTO @access_entry SELECT tenant, n, {entry}, false, replace(change, '"first"', '"user-' || n || '"')
         FROM numbers, @access_entry""")
@@ -549,7 +537,7 @@ def test_a_tenant_with_10_000_users_and_100_000_rules_is_loaded_followed_and_emp
     for first in range(0, 100_000, 10_000):
         node.admin.ok("POST", f"{ACCESS}/rules", rules(range(first, first + 10_000)))
     node.restart()
-    other = site.start() if site.url else node
+    other = site.start() if site.database else node
     assert (rule_count(other), status_at(other, last)) == (100_000, 200)
     node.admin.remove_rules("many")
     eventually("no rules", lambda: rule_count(other) == 0)

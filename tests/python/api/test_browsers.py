@@ -27,9 +27,8 @@ FROM_A_PAGE = [
 
 
 def started(directory, **settings):
-    broker = Broker(directory, settings=settings)
-    yield broker
-    broker.kill()
+    with Broker(directory, settings=settings) as broker:
+        yield broker
 
 
 @pytest.fixture(scope="module")

@@ -7,12 +7,14 @@ from pathlib import Path
 
 import openapi_tours as tours
 import pytest
-from conftest import eventually, free_ports
+from conftest import eventually
 from credentials import SECRET, TENANTS, token
-from kafka_cluster import query
 from mesh_nodes import PATIENT
 from openapi_client import JSON, Client, Description
 from users import OPERATOR_KEY, USERS
+
+from perf.lib.harness.broker import mesh_settings
+from perf.lib.harness.postgres import query
 
 # The members that no tour brings about, and why.
 UNSEEN = {
@@ -81,17 +83,13 @@ def test_every_answer_is_described_and_everything_described_is_answered(start_no
 
 def start_cluster(start_node, database):
     """Two brokers with tokens and tenants. The second runs Kafka's facade as its child."""
-    ports = free_ports(2)
     shared = {
         "DATABASE_URL": database, "JWT_ENABLED": "true", "JWT_SECRET": SECRET, "QUEEN_TENANCY_HEADER": "true",
-        "QUEEN_MESH_BIND_ADDR": "127.0.0.1", "QUEEN_SYNC_SECRET": SECRET, "QUEEN_HEALTH_NEEDS_STORE": "true",
+        "QUEEN_HEALTH_NEEDS_STORE": "true",
         # A broker that is killed stays a member for the rest of the test.
         **PATIENT,
     }
-    first, second = (
-        shared | {"QUEEN_SERVER_ID": name, "QUEEN_MESH_PORT": str(own), "QUEEN_MESH_PEERS": f"127.0.0.1:{other}"}
-        for name, (own, other) in (("first", ports), ("second", ports[::-1]))
-    )
+    first, second = (shared | mesh for mesh in mesh_settings(["first", "second"]))
     return start_node("http", **first), start_node("child", wait=False, QUEEN_TOKEN=token(role="admin"), **second)
 
 

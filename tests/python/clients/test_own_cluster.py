@@ -53,8 +53,8 @@ async def test_calls_end_and_pushes_are_stored_once_through_restarts_and_kills(c
         )
 
     def kill(number):
-        cluster.brokers[number].kill()
-        cluster.start(number)
+        cluster.nodes[number].kill()
+        cluster.revive(number)
 
     async def workers():
         work = worker.work("jobs", lambda message: worked.add(message.payload), concurrency=4, lease=3)
@@ -71,7 +71,7 @@ async def test_calls_end_and_pushes_are_stored_once_through_restarts_and_kills(c
             stop.set()
         print(replies, errors, len(pushed))
 
-        for broker in cluster.brokers:
+        for broker in cluster.nodes:
             await status_becomes(broker, openRequests=0)
         await eventually_async("no call in the client", lambda: held(client) == 0)
         stored = []

@@ -4,8 +4,9 @@ from base64 import b64encode
 from random import Random
 
 import pytest
-from kafka_cluster import query
 from kafka_wire import TOPIC
+
+from perf.lib.harness.postgres import query
 
 
 @pytest.mark.parametrize("ssl_mode", ["disable", "require"])

@@ -1,5 +1,6 @@
 """Locks and guarded transactions at two brokers on one PostgreSQL, while clients, brokers and the database pause or die."""
 
+import collections
 import contextlib
 import itertools
 import json
@@ -17,8 +18,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from conftest import TIMEOUT_S, eventually, private_server
-from kafka_cluster import query
 from lock_clients import Api, Unavailable, brokers
+
+from perf.lib.harness.postgres import query
+from perf.lib.harness.relay import DatabaseProxy
 
 PAUSED_HOLDER = """
 import json, os, signal, sys
@@ -130,48 +133,34 @@ def test_a_broker_that_is_paused_under_guarded_steps_keeps_nobody_from_the_lock(
     assert tokens == sorted(tokens) and len(set(tokens)) >= 2 * rounds
 
 
-class Stall:
+class Stall(DatabaseProxy):
     """A way to the database that stops passing bytes in the middle of a large commit, as a broker does that is paused."""
 
+    read_bytes, is_armed = 16384, False
+
     def __init__(self, url):
-        parts = urllib.parse.urlsplit(url)
-        self._server, self._listener = (parts.hostname, parts.port), socket.create_server(("127.0.0.1", 0))
-        self.url = url.replace(f":{parts.port}/", f":{self._listener.getsockname()[1]}/")
-        self.is_armed, self.has_stalled, self.ended = False, threading.Event(), threading.Event()
-        threading.Thread(target=self._accept, daemon=True).start()
+        self._sent_bytes = collections.Counter()
+        super().__init__(url)
 
-    def close(self):
-        self.ended.set()
-        self._listener.close()
-
-    def _accept(self):
-        with contextlib.suppress(OSError):
-            while True:
-                client, server = self._listener.accept()[0], socket.create_connection(self._server)
-                for ends in (client, server), (server, client):
-                    threading.Thread(target=self._pass_on, args=ends, daemon=True).start()
-
-    def _pass_on(self, source, sink):
-        passed = 0
-        with source, contextlib.suppress(OSError):
-            while data := source.recv(16384):
-                passed += len(data) * self.is_armed
-                if passed > 100_000:
-                    self.has_stalled.set()
-                    self.ended.wait()
-                sink.sendall(data)
+    def send_request(self, connection, data):
+        self._sent_bytes[connection] += len(data) * self.is_armed
+        if self._sent_bytes[connection] > 100_000:
+            connection.holds_requests = connection.holds_responses = True
+            self.has_held.set()
+        else:
+            super().send_request(connection, data)
 
 
 @pytest.mark.full
 def test_a_broker_that_is_paused_in_the_middle_of_a_guarded_commit_loses_its_session(url, apis, start_node, name, time_factor):
-    with ThreadPoolExecutor() as pool, contextlib.closing(Stall(url)) as stall:
+    with ThreadPoolExecutor() as pool, Stall(url) as stall:
         node = start_node("http", DATABASE_URL=stall.url)
         a = Api(node.url)
         permit = a.lock("acquire", name, ttlSeconds=2)
         assert a.step(permit, name, "first")["success"]
         stall.is_armed = True
         pool.submit(a.step, permit, name, os.urandom(500_000).hex())
-        assert stall.has_stalled.wait(TIMEOUT_S)
+        assert stall.has_held.wait(TIMEOUT_S)
         with node.frozen():
             eventually("its lock on the key", lambda: query(url, "SELECT 1 FROM pg_stat_activity WHERE state = 'idle in transaction'"))
             started = time.monotonic()
@@ -186,12 +175,7 @@ def crash(url):
     checkpointer = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'"
     before = query(url, checkpointer)
     os.kill(int(before), signal.SIGKILL)
-
-    def is_back():
-        probe = subprocess.run(["psql", "-qXAt", url, "-c", checkpointer], capture_output=True, text=True, check=False)
-        return probe.stdout.strip() not in ("", before)
-
-    eventually("the database", is_back)
+    eventually("the database", lambda: query(url, checkpointer, may_fail=True) not in ("", before))
 
 
 @sizes(["count", "seconds"], [4, 0], [32, 30])

@@ -9,8 +9,9 @@ from datetime import datetime
 import pytest
 from conftest import eventually, fresh_database
 from credentials import SECRET, TENANTS, token
-from kafka_cluster import query
 from lock_clients import Api, brokers
+
+from perf.lib.harness.postgres import query
 
 LONG = {"ttlSeconds": 600}
 

@@ -1,16 +1,16 @@
 """Only what a user has asked for removes a message: no closed connection, stale option, deduplication or restore."""
 
-import contextlib
-import itertools
 import socket
 import subprocess
 import time
 
 import pytest
 from conftest import TIMEOUT_S, eventually
-from kafka_cluster import query
+from deployment import Deployment
 from spool_node import SpoolNode, item
 from timer_site import schedule
+
+from perf.lib.harness.postgres import query
 
 HOUR_MS = 3_600_000
 
@@ -18,15 +18,8 @@ HOUR_MS = 3_600_000
 @pytest.fixture
 def start(tmp_path):
     """Starts brokers that learn of each other's changes only by asking the database."""
-    numbers = itertools.count()
-    with contextlib.ExitStack() as at_end:
-        def start(**settings):
-            node = SpoolNode(tmp_path / str(next(numbers)), QUEEN_CACHE_REFRESH_INTERVAL_MS=str(HOUR_MS), **settings)
-            at_end.callback(lambda: print("".join(node.log)))
-            at_end.callback(node.kill)
-            return node
-
-        yield start
+    with Deployment(SpoolNode, tmp_path / "started", QUEEN_CACHE_REFRESH_INTERVAL_MS=str(HOUR_MS)) as deployment:
+        yield deployment.start
 
 
 def configure(node, **options):

@@ -1,8 +1,8 @@
 """A queue that is deleted while it is being created."""
 
-import contextlib
 
-from timer_site import QUEUE, Site
+from deployment import Deployment
+from timer_site import QUEUE, TimerNode
 
 # Stands for a deletion that comes between the creation of a queue and the read of its row.
 DELETE_THE_FIRST_QUEUE = """
@@ -14,7 +14,7 @@ DELETE_THE_FIRST_QUEUE = """
 
 
 def test_a_push_creates_its_queue_again_if_that_is_deleted_at_once(tmp_path, database):
-    with contextlib.closing(Site(tmp_path, database)) as site:
+    with Deployment(TimerNode, tmp_path, database) as site:
         node = site.start()
         site.sql(DELETE_THE_FIRST_QUEUE)
         assert node.push("kept")["status"] == "queued"

@@ -27,13 +27,9 @@ MIB = 1 << 20
 def start(tmp_path):
     """Starts a broker, with so many MiB of memory if they are given."""
     with contextlib.ExitStack() as stack:
-
-        def start_node(mib=None, **settings):
-            node = SpoolNode(tmp_path / "data", program=mib and limited_program(tmp_path, mib), **settings)
-            stack.callback(lambda: (node.kill(), print("".join(node.log[-20:]))))
-            return node
-
-        yield start_node
+        yield lambda mib=None, **settings: stack.enter_context(
+            SpoolNode(tmp_path / "data", program=mib and limited_program(tmp_path, mib), **settings)
+        )
 
 
 @pytest.fixture(params=["sqlite", "postgres"])

@@ -19,14 +19,15 @@ from pathlib import Path
 
 import pytest
 from conftest import eventually
+from deployment import Deployment
 from kafka_batches import batch
-from kafka_cluster import query
 from kafka_facade import Facade
 from kafka_node import WIDTH
 from kafka_wire import TOPIC, ok
 from outages import Load, Postgres
 from spool_node import SpoolNode, item
 
+from perf.lib.harness.postgres import query
 from perf.lib.place import ROOT
 
 HEAD_BYTES, LENGTH_AT, ROUND_BYTES = 32, 12, 2 << 20
@@ -84,17 +85,8 @@ def without_deduplication(node, queue="q"):
 
 @pytest.fixture
 def start(tmp_path):
-    nodes = []
-
-    def start(**settings):
-        nodes.append(SpoolNode(tmp_path / f"node-{len(nodes)}", **settings))
-        return nodes[-1]
-
-    yield start
-    for node in nodes:
-        node.kill()
-        print("".join(node.log))
-    assert not [line for node in nodes for line in node.log if "panicked" in line]
+    with Deployment(SpoolNode, tmp_path) as deployment:
+        yield deployment.start
 
 
 @pytest.fixture
@@ -148,7 +140,7 @@ def test_what_is_invalid_or_needs_the_database_is_not_spooled(spooling):
     assert (node.state()["bufferedMessages"], node.files()) == (0, [])
     assert node.offer(item(1), spool=True) == "buffered"
 
-    node.restart_with(QUEEN_SPOOL_ON_MAINTENANCE="false")
+    node.restart(QUEEN_SPOOL_ON_MAINTENANCE="false")
     assert node.offer(item(2)) == "maintenance"
     assert "503" in node.maintenance(True)["message"] and node.payloads() == []
     node.drain()
@@ -288,7 +280,7 @@ def test_a_full_disk_gets_503(start, tmp_path):
     program.write_text(f"#!/bin/sh\nexec {' '.join(unshare)} sh -c '{mount} && exec \"{queen}\"'\n")
     program.chmod(0o755)
     node = start(program=program, FILE_BUFFER_DIR=str(tmp_path / "small"))
-    node.spool = Path(f"/proc/{node._process.pid}/root{node.spool}")
+    node.spool = Path(f"/proc/{node.pid}/root{node.spool}")
     assert "its disk is full" in fill(node)
 
 
@@ -337,14 +329,14 @@ def test_a_broker_with_a_key_encrypts_its_spool_and_one_without_it_waits(start):
     node.maintenance(True)
     node.buffer(marker)
     assert [marker.encode() in file.read_bytes() for file in node.files()] == [False]
-    node.restart_with(QUEEN_ENCRYPTION_KEY=new)
+    node.restart(QUEEN_ENCRYPTION_KEY=new)
     node.maintenance(False)
     assert "QUEEN_ENCRYPTION_KEY" in node.logged("cannot drain")[0]
     eventually("the report", lambda: not node.state()["bufferHealthy"])
     assert node.offer(item(2)) == "store_unavailable"
     health = node.get("/health")
     assert health["status"] == "degraded" and "spool" in health["degraded"][0]
-    node.restart_with(QUEEN_ENCRYPTION_KEY_PREVIOUS=old)
+    node.restart(QUEEN_ENCRYPTION_KEY_PREVIOUS=old)
     node.wait_until_drained()
     assert (node.payloads(), node.files("failed")) == ([marker], [])
 
@@ -353,7 +345,7 @@ def test_a_spool_whose_key_is_lost_is_given_up_by_moving_its_file_away(start, tm
     node = start(QUEEN_ENCRYPTION_KEY=os.urandom(32).hex())
     node.maintenance(True)
     node.buffer("lost")
-    node.restart_with(QUEEN_ENCRYPTION_KEY=os.urandom(32).hex())
+    node.restart(QUEEN_ENCRYPTION_KEY=os.urandom(32).hex())
     node.maintenance(False)
     [file] = node.files()
     assert file.name in node.logged("cannot drain")[0]
@@ -390,7 +382,7 @@ def test_an_outage_is_spooled_only_if_the_operator_says_so(start, postgres):
         node.buffer(1)
         node.restart()
         assert node.offer(item("not known to be in maintenance")) == "store_unavailable"
-        node.restart_with(**ON_OUTAGE)
+        node.restart(**ON_OUTAGE)
         node.buffer(2)
         assert node.offer(item("limits unknown"), tenant=TENANTS[0]) == "store_unavailable"
     assert node.payloads() == []
@@ -399,22 +391,17 @@ def test_an_outage_is_spooled_only_if_the_operator_says_so(start, postgres):
 
 
 def test_the_facade_is_refused_and_not_spooled(spooling):
-    facade = Facade(spooling.url)
-    try:
+    with Facade(spooling.url) as facade:
         wire = facade.connect()
         ok(wire.create())
         assert wire.produce(batch(b"x")).error_code != 0 and spooling.metric("queen_spool_buffered_messages_total") == 0
-    finally:
-        facade.kill()
 
 
 def test_with_deduplication_a_batch_that_another_facade_has_pushed_is_stored_once(start):
     """To the second facade this is a push whose answer was lost."""
     node = start()
     with contextlib.ExitStack() as at_end:
-        facades = [Facade(node.url, QUEEN_KAFKA_DEDUPLICATE="true") for _ in range(2)]
-        for facade in facades:
-            at_end.callback(facade.kill)
+        facades = [at_end.enter_context(Facade(node.url, QUEEN_KAFKA_DEDUPLICATE="true")) for _ in range(2)]
         first, second = (facade.connect() for facade in facades)
         ok(first.create())
         producer = first.new_producer()

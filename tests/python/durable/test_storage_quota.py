@@ -18,9 +18,8 @@ OVER = (403, "storage_quota_exceeded")
 @pytest.fixture(params=["sqlite", "postgres"])
 def node(request, tmp_path):
     store = {"DATABASE_URL": request.getfixturevalue("database")} if request.param == "postgres" else {}
-    node = SpoolNode(tmp_path, QUEEN_TENANCY_HEADER="true", **store)
-    yield node
-    node.kill()
+    with SpoolNode(tmp_path, QUEEN_TENANCY_HEADER="true", **store) as node:
+        yield node
 
 
 def limit(node):

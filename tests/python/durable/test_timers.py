@@ -2,7 +2,6 @@
 
 import base64
 import concurrent.futures
-import contextlib
 import json
 import os
 import random
@@ -14,8 +13,9 @@ from pathlib import Path
 
 import pytest
 from conftest import eventually
+from deployment import Deployment
 from outages import Postgres
-from timer_site import QUEUE, Site, assert_as_promised, cancel, lateness_s, millisecond_of, now, schedule, time_of
+from timer_site import QUEUE, TimerNode, assert_as_promised, cancel, lateness_s, millisecond_of, now, schedule, time_of
 
 HOUR_MS = 3_600_000
 # Without it, a timer that fired twice would look like one that fired once.
@@ -30,13 +30,13 @@ def sizes(names, quick, full):
 
 @pytest.fixture
 def sqlite(tmp_path):
-    with contextlib.closing(Site(tmp_path)) as site:
+    with Deployment(TimerNode, tmp_path) as site:
         yield site
 
 
 @pytest.fixture
 def postgres(tmp_path, database):
-    with contextlib.closing(Site(tmp_path, database)) as site:
+    with Deployment(TimerNode, tmp_path, database) as site:
         yield site
 
 
@@ -142,7 +142,7 @@ def test_a_timer_is_either_cancelled_or_delivered(postgres, count, record_proper
 def test_timers_that_came_due_without_the_database_fire_in_order_when_it_is_back(postgres, count, away_s, time_factor):
     node, _ = pair(postgres)
     promises = node.timers([schedule(f"t{n}", 1000 + n * (away_s - 0.5) * 1000 / count) for n in range(count)])
-    with Postgres(postgres.url).stopped():
+    with Postgres(postgres.database).stopped():
         asked = time.monotonic()
         status, answer = node.send("POST", "/api/v1/timers", [schedule("refused", 0)])
         assert (status, json.loads(answer)["error"]) == (503, "timers_unavailable")
@@ -246,7 +246,7 @@ def test_timers_wait_for_the_end_of_push_maintenance(sqlite):
 def test_timers_that_the_database_refuses_are_tried_again_and_then_become_dead_letters(site):
     node = site.start()
     node.kill()
-    if site.url:
+    if site.database:
         site.sql("ALTER TABLE @segment ADD CONSTRAINT no_room CHECK (false)")
     else:
         site.sql("CREATE TRIGGER no_room BEFORE INSERT ON segment BEGIN SELECT RAISE(ABORT, 'no_room'); END")
@@ -261,7 +261,7 @@ def test_timers_that_the_database_refuses_are_tried_again_and_then_become_dead_l
     letters = node.call("GET", f"/api/v1/dlq?queue={QUEUE}")["messages"]
     assert sorted((it["consumerGroup"], it["data"]["key"]) for it in letters) == [("__timer__", "a"), ("__timer__", "b")]
     node.kill()
-    site.sql("ALTER TABLE @segment DROP CONSTRAINT no_room" if site.url else "DROP TRIGGER no_room")
+    site.sql("ALTER TABLE @segment DROP CONSTRAINT no_room" if site.database else "DROP TRIGGER no_room")
     node.start()
     node.call("POST", "/api/v1/dlq/redrive", {"queue": QUEUE})
     assert sorted(message["data"]["key"] for message in node.messages()) == ["a", "b"]

@@ -2,16 +2,17 @@
 
 import http.client
 import json
-import signal
 import socket
 import struct
 import urllib.parse
 
 import pytest
-from conftest import TIMEOUT_S, eventually, free_ports
+from conftest import TIMEOUT_S, eventually
 from mesh_nodes import PATIENT, nodes  # noqa: F401
 from rembus_fixtures import start  # noqa: F401
 from users import USERS, Caller, Operator
+
+from perf.lib.harness.broker import mesh_settings
 
 API = "/api/v1/ephemeral"
 
@@ -217,10 +218,10 @@ def test_calls_that_end_while_they_wait_for_a_link_are_not_forwarded(request):
     worker = Caller(brokers[0].url, None)
     reply(worker, "q", "first")
     caller, _, owner = sorted(brokers, key=lambda broker: (broker.row("q") or {}).get("depth", 0))
-    owner._process.send_signal(signal.SIGSTOP)
+    owner.freeze()
     connection, payloads = Connection(caller).send([call(number, timeout=1) for number in range(1000)]), []
     assert len(connection.lines()) == 1000
-    owner._process.send_signal(signal.SIGCONT)
+    owner.thaw()
 
     def has_later_call_arrived():
         connection.send([call(1000, timeout=200)]).lines()
@@ -232,17 +233,13 @@ def test_calls_that_end_while_they_wait_for_a_link_are_not_forwarded(request):
 
 
 def test_calls_that_were_deferred_wait_for_their_link_too(start_broker):
-    def member(port, peer):
-        mesh = {"QUEEN_MESH_PORT": str(port), "QUEEN_MESH_BIND_ADDR": "127.0.0.1", "QUEEN_MESH_PEERS": f"127.0.0.1:{peer}"}
-        return start_broker(QUEEN_SERVER_ID=f"queen-{port}", QUEEN_SYNC_SECRET="what both of them know", **mesh, **PATIENT)
-
-    ports = free_ports(2)
-    peer = member(*ports)
-    peer._process.send_signal(signal.SIGSTOP)
+    first, second = mesh_settings(["queen-1", "queen-2"])
+    peer = start_broker(**first, **PATIENT)
+    peer.freeze()
     # Until its peer answers, a new member does not know who owns these queues.
-    connection = Connection(member(*ports[::-1]))
+    connection = Connection(start_broker(**second, **PATIENT))
     lines = connection.send([call(n, f"q{n}", timeout=2000) for n in range(1000)], pipelined=True).send([]).lines()
-    peer._process.send_signal(signal.SIGCONT)
+    peer.thaw()
     assert not {line["error"] for line in lines + connection.lines() if line.get("code") == "overloaded"}
 
 

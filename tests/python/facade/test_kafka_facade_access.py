@@ -32,13 +32,10 @@ def test_a_key_that_is_revoked_while_its_connection_is_idle_cannot_log_in(broker
 
 
 def test_a_facade_of_a_cluster_names_the_tenant_that_must_be_its_own(tmp_path, start_facade):
-    queen = HttpNode(tmp_path, JWT_ENABLED="true", JWT_SECRET=SECRET, QUEEN_TENANCY_HEADER="true")
-    try:
+    with HttpNode(tmp_path, JWT_ENABLED="true", JWT_SECRET=SECRET, QUEEN_TENANCY_HEADER="true") as queen:
         own = token(role="read-write", tenant_id=TENANTS[0])
         facade = start_facade(queen.url, QUEEN_KAFKA_NODE_ID="1", QUEEN_TOKEN=own)
         assert TENANTS[0] in facade.wait_for_log("must be the facades' own")
-    finally:
-        queen.kill()
 
 
 def test_what_is_deleted_through_the_child_is_audited_whatever_the_log_takes(start_node, tmp_path):
@@ -60,8 +57,7 @@ def test_what_is_deleted_through_the_child_is_audited_whatever_the_log_takes(sta
 
 def test_breaking_a_lock_is_audited_and_using_one_is_not(tmp_path):
     path = tmp_path / "audit.jsonl"
-    node = HttpNode(tmp_path / "data", QUEEN_AUDIT_LOG=str(path))
-    try:
+    with HttpNode(tmp_path / "data", QUEEN_AUDIT_LOG=str(path)) as node:
         acquires = [{"op": "acquire", "name": name, "ttlSeconds": 600} for name in "abcd"]
         held = node.call("POST", "locks", acquires)["results"]
         node.call("POST", "kv", [held[0]["guard"], {"op": "delete", "ns": "other", "key": "a#0"}])
@@ -72,5 +68,3 @@ def test_breaking_a_lock_is_audited_and_using_one_is_not(tmp_path):
         node.call("POST", "transaction", {"kv": [{"op": "delete", "ns": "queen-locks", "key": "d#0"}]})
         assert node.call("GET", "locks")["rows"] == []
         assert [event["body"] for event in audited(path, "lock_break", 3)] == ["b#0", "c#0", "d#0"]
-    finally:
-        node.kill()

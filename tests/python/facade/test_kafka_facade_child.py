@@ -1,12 +1,10 @@
 """The broker runs the facade as its child. Where the facade itself does not matter, a shell script stands in for it."""
 
-import json
 import os
 import re
 import shutil
 import signal
 import socket
-import ssl
 import subprocess
 import time
 import urllib.parse
@@ -14,15 +12,18 @@ import urllib.request
 from pathlib import Path
 
 import pytest
-from conftest import TIMEOUT_S, Broker, eventually, free_ports
+from conftest import TIMEOUT_S, eventually, free_ports
 from credentials import SECRET, certify, token
 from kafka_batches import batch
-from kafka_facade import address_settings, facade_program, is_listening, peak_memory_mib
+from kafka_facade import facade_program, is_listening, peak_memory_mib
 from kafka_groups import Group
 from kafka_keys import keys
 from kafka_node import HttpNode
 from kafka_retention import HOUR_MS
 from kafka_wire import Code, Wire, ok, produce_request, produced
+from tls_brokers import TlsBroker
+
+from perf.lib.harness.broker import address_settings
 
 STARTED = "queen-kafka facade started (embedded)"
 # Scripts cannot ask the kernel to end them with their broker, so they watch it.
@@ -40,10 +41,6 @@ def start_script(start_node, tmp_path):
         return start_node(mode="child", wait=False, QUEEN_KAFKA_BIN=script, **settings)
 
     return start
-
-
-def logged(node, text):
-    return eventually(f"{text!r} in the log", lambda: next((line for line in node.log if text in line), None))
 
 
 def child_status(node, is_awaited=lambda status: status["phase"] == "running"):
@@ -85,8 +82,8 @@ def test_a_child_finds_the_port_that_its_broker_has_bound_and_ends_when_that_is_
         "mode": "embedded", "phase": "running", "pid": 0, "restarts": 0, "lastExit": None, "uptimeMs": 0, "backoffMs": 0,
     }
     fields = f'pid={status["pid"]} bin={facade_program().resolve()} queen_url={node.url}'
-    assert f'{STARTED} {fields} queen_url_from="loopback (bound listener)"' in logged(node, STARTED)
-    assert f"queen_url={node.url} " in logged(node, "queen-kafka starting")
+    assert f'{STARTED} {fields} queen_url_from="loopback (bound listener)"' in node.wait_for_log(STARTED)
+    assert f"queen_url={node.url} " in node.wait_for_log("queen-kafka starting")
     check_round_trip(node.connect())
     node.kill()
     eventually("the child's end", lambda: has_ended(status["pid"]))
@@ -111,18 +108,7 @@ def test_a_wildcard_is_reached_over_loopback(start_script, bound, dialled):
             except OSError:
                 pytest.skip("this machine has no ::1")
     node = start_script(f'echo "at $QUEEN_URL."; {STAY}', PORT="0", QUEEN_URL=" ", QUEEN_BIND_ADDR=bound)
-    logged(node, f"at http://{dialled}:{node.url.rpartition(':')[2]}.")
-
-
-class TlsBroker(Broker):
-    def __init__(self, directory, **settings):
-        self._context = ssl.create_default_context(cafile=directory / "ca.pem")
-        tls = {"QUEEN_TLS_CERT": directory / "broker.pem", "QUEEN_TLS_KEY": directory / "key.pem"}
-        super().__init__(directory / "data", "https", {"QUEEN_KAFKA_EMBEDDED": "true", **tls, **settings})
-
-    def get(self, target):
-        with urllib.request.urlopen(self.url + target, timeout=TIMEOUT_S, context=self._context) as response:
-            return json.load(response)
+    node.wait_for_log(f"at http://{dialled}:{node.url.rpartition(':')[2]}.")
 
 
 @pytest.mark.parametrize("is_explicit", [False, pytest.param(True, marks=pytest.mark.full)])
@@ -133,17 +119,15 @@ def test_a_child_takes_the_certificate_of_its_broker_only_at_the_bound_address(t
     port, http_port = free_ports(2)
     url = f"https://127.0.0.1:{http_port}"
     explicit = {"QUEEN_URL": url, "QUEEN_KAFKA_PARENT_URL": url} if is_explicit else {}
-    broker = TlsBroker(tmp_path, PORT=str(http_port), SSL_CERT_FILE=other / "ca.pem", **address_settings(port), **explicit)
-    try:
-        assert f"queen_url={url} " in logged(broker, STARTED)
+    child = {"QUEEN_KAFKA_EMBEDDED": "true", "SSL_CERT_FILE": other / "ca.pem"} | address_settings(port) | explicit
+    with TlsBroker(tmp_path, PORT=str(http_port), **child) as broker:
+        assert f"queen_url={url} " in broker.wait_for_log(STARTED)
         eventually("the child's port", lambda: is_listening(port))
         if is_explicit:
             assert Wire(port).create().error_code != 0
-            logged(broker, "TLS failed")
+            broker.wait_for_log("TLS failed")
         else:
             check_round_trip(Wire(port))
-    finally:
-        broker.kill()
 
 
 def test_a_child_gets_the_environment_without_secrets_and_nothing_else_of_its_broker(start_script, tmp_path):
@@ -160,13 +144,13 @@ def test_a_child_gets_the_environment_without_secrets_and_nothing_else_of_its_br
         "QUEEN_KAFKA_TLS_CERT": str(tmp_path / "broker.pem"), "QUEEN_KAFKA_TLS_KEY": str(tmp_path / "key.pem"),
     }
     node = start_script(f"echo ready; {STAY.removesuffix('2>/dev/null')}", **withheld, **passed)
-    logged(node, "queen-kafka: ready")
+    node.wait_for_log("queen-kafka: ready")
     pid = node.child_pid()
     text = Path(f"/proc/{pid}/environ").read_text()
     environment = dict(entry.split("=", 1) for entry in text.split("\0")[:-1])
     assert key not in text
     assert SECRET not in text and environment.items() >= (passed | {"QUEEN_URL": node.url}).items()
-    assert 'queen_url_from="QUEEN_URL (explicit)"' in logged(node, STARTED)
+    assert 'queen_url_from="QUEEN_URL (explicit)"' in node.wait_for_log(STARTED)
 
     assert os.getpgid(pid) == pid
     assert os.sched_getaffinity(pid) == os.sched_getaffinity(0)
@@ -180,7 +164,7 @@ def test_a_child_gets_neither_the_url_nor_the_password_of_the_database(start_scr
     parts = {"PG_HOST": url.hostname, "PG_PORT": str(url.port), "PG_USER": url.username, "PG_DATABASE": url.path[1:]}
     for settings in {"DATABASE_URL": database}, {**parts, "PG_PASSWORD": url.password or SECRET}:
         node = start_script(f'echo "it has [$DATABASE_URL$PG_PASSWORD]"; {STAY}', **settings)
-        assert "it has []" in logged(node, "it has")
+        assert "it has []" in node.wait_for_log("it has")
         assert node.stop() == 0
 
 
@@ -211,7 +195,7 @@ def test_mistakes_are_refused_at_boot_and_by_the_check_of_the_settings(tmp_path)
 )
 def test_a_child_without_any_token_for_a_broker_that_needs_one_is_a_warning(start_script, access):
     node = start_script(STAY, JWT_ENABLED="true", JWT_SECRET=SECRET, **access)
-    logged(node, STARTED)
+    node.wait_for_log(STARTED)
     assert any("WARN" in line and "answered 401" in line for line in node.log) == (not access)
 
 
@@ -222,8 +206,8 @@ def test_a_broker_without_queen_kafka_runs_its_own_executable_even_after_that_is
     except OSError:
         shutil.copy(os.environ["QUEEN_BIN"], program)
     node = start_node(mode="child", program=program)
-    assert f"bin={program.resolve()} " in logged(node, STARTED)
-    logged(node, "kafka: serving clients")
+    assert f"bin={program.resolve()} " in node.wait_for_log(STARTED)
+    node.wait_for_log("kafka: serving clients")
     program.unlink()
     program.write_text("another release")
 
@@ -264,20 +248,20 @@ def test_the_lines_of_a_child_are_cleaned_cut_and_limited(start_script, tmp_path
         /usr/bin/head -c 5000 /dev/zero | /usr/bin/tr '\0' x; echo
         i=4; while [ $i -le 201 ]; do echo "line $i"; i=$((i + 1)); done
         echo 1 > written; {STAY}""")
-    logged(node, "line 200")
+    node.wait_for_log("line 200")
     number_in(tmp_path / "written")
     assert node.stop() == 0
     assert forwarded(node)[:3] == ["red text", "now ERROR from stderr", "x" * 4096]
     assert forwarded(node)[3:] == [f"line {number}" for number in range(4, 201)]
-    assert " ERROR queen-kafka: " in logged(node, "from stderr")
-    assert logged(node, "suppressed=").endswith("suppressed=1\n")
+    assert " ERROR queen-kafka: " in node.wait_for_log("from stderr")
+    assert node.wait_for_log("suppressed=").endswith("suppressed=1\n")
 
 
 @pytest.mark.full
 def test_suppressed_lines_are_counted_when_their_ten_seconds_are_over(start_script):
     node = start_script(f"/usr/bin/seq 250; /bin/sleep 12; echo later; {STAY}")
-    assert logged(node, "suppressed=").endswith("suppressed=50\n")
-    logged(node, "queen-kafka: later")
+    assert node.wait_for_log("suppressed=").endswith("suppressed=50\n")
+    node.wait_for_log("queen-kafka: later")
 
 
 @pytest.mark.full
@@ -296,7 +280,7 @@ def test_a_stop_signals_the_whole_group_after_the_broker_has_drained(start_scrip
     node = start_script(f"{grandchild} & wait", QUEEN_KAFKA_SHUTDOWN_GRACE_MS=HOUR_MS, QUEEN_DRAIN_MS="100")
     number_in(tmp_path / "ready")
     assert node.stop() == 0
-    lines = [logged(node, text) for text in ("drained: no new clients", "grandchild done", "facade stopped")]
+    lines = [node.wait_for_log(text) for text in ("drained: no new clients", "grandchild done", "facade stopped")]
     assert node.log.index(lines[0]) < min(map(node.log.index, lines[1:]))
 
 
@@ -304,7 +288,7 @@ def test_a_child_and_a_grandchild_that_ignore_the_stop_are_killed_after_the_grac
     node = start_script("trap '' TERM; /bin/sleep 100 & echo $! > grandchild; wait", QUEEN_KAFKA_SHUTDOWN_GRACE_MS="0")
     pids = number_in(tmp_path / "grandchild"), node.child_pid()
     assert node.stop() == 0
-    assert "grace_ms=100" in logged(node, "killing it")
+    assert "grace_ms=100" in node.wait_for_log("killing it")
     eventually("their end", lambda: all(map(has_ended, pids)))
 
 
@@ -318,7 +302,7 @@ def test_a_stop_does_not_wait_for_long_polls_and_keeps_what_was_acknowledged(sta
     producer.send(*(produce_request({0: batch(value)}) for value in values))
     assert node.stop() == 0
     consumer.receive_soon()
-    assert 'exit="exit code 0"' in logged(node, "facade stopped")
+    assert 'exit="exit code 0"' in node.wait_for_log("facade stopped")
     acknowledged = {b"0"}
     for value in values:
         try:
@@ -334,7 +318,7 @@ def test_a_child_in_a_cluster_plans_its_stop_by_the_time_until_it_is_killed(star
     cluster = {"QUEEN_KAFKA_NODE_ID": "1", "QUEEN_TOKEN": "any"}
     graces = {"QUEEN_SHUTDOWN_GRACE_MS": "60000", "QUEEN_KAFKA_SHUTDOWN_GRACE_MS": "4000"}
     node = start_script(f"echo own grace $QUEEN_SHUTDOWN_GRACE_MS; {STAY}", **cluster, **graces)
-    assert "own grace 4000" in logged(node, "own grace")
+    assert "own grace 4000" in node.wait_for_log("own grace")
 
 
 def test_a_child_in_a_cluster_hands_its_id_back_before_its_broker_stops(start_node):
@@ -344,8 +328,5 @@ def test_a_child_in_a_cluster_hands_its_id_back_before_its_broker_stops(start_no
     eventually("its place in the cluster", lambda: group.coordinator().error_code == 0)
     assert keys(node, "qk:node:")
     assert node.stop() == 0
-    broker = HttpNode(node._data_dir)
-    try:
+    with HttpNode(node.data_dir) as broker:
         assert keys(broker, "qk:node:") == {}
-    finally:
-        broker.kill()

@@ -33,12 +33,9 @@ class Cluster:
     """A broker with a listener, and two facades behind a proxy."""
 
     def __init__(self, stack, data_dir, **settings):
-        self.queen = Node(data_dir, **settings)
-        stack.callback(self.queen.kill)
+        self.queen = stack.enter_context(Node(data_dir, **settings))
         self.proxy = stack.enter_context(FaultyProxy(self.queen.url))
-        self.facades = [Facade(self.proxy.url, **node_settings(node_id)) for node_id in (1, 2)]
-        for facade in self.facades:
-            stack.callback(facade.kill)
+        self.facades = [stack.enter_context(Facade(self.proxy.url, **node_settings(node_id))) for node_id in (1, 2)]
 
 
 class Sender:
@@ -189,10 +186,7 @@ def test_sequences_outlast_restarts_and_the_deletion_of_their_records(start_node
 
 
 def test_tenants_do_not_share_producers(tmp_path, start_facade):
-    queen = HttpNode(tmp_path, QUEEN_TENANCY_HEADER="true")
-    with contextlib.ExitStack() as stack:
-        stack.callback(queen.kill)
-        proxy = stack.enter_context(Proxy(queen.url))
+    with HttpNode(tmp_path, QUEEN_TENANCY_HEADER="true") as queen, Proxy(queen.url) as proxy:
         facade = start_facade(proxy.url, QUEEN_KAFKA_SASL="plain")
         for value in b"ours", b"theirs":
             key = proxy.issue()

@@ -18,9 +18,8 @@ LIMIT_BYTES = 128 << 20
 
 @pytest.fixture(scope="module")
 def queen(tmp_path_factory):
-    broker = HttpNode(tmp_path_factory.mktemp("queen"))
-    yield broker
-    broker.kill()
+    with HttpNode(tmp_path_factory.mktemp("queen")) as broker:
+        yield broker
 
 
 @pytest.fixture

@@ -61,9 +61,8 @@ TWO_CREDENTIALS = "two credentials run one group id"
 
 @pytest.fixture(scope="module")
 def queen(tmp_path_factory):
-    broker = HttpNode(tmp_path_factory.mktemp("queen"), QUEEN_TENANCY_HEADER="true")
-    yield broker
-    broker.kill()
+    with HttpNode(tmp_path_factory.mktemp("queen"), QUEEN_TENANCY_HEADER="true") as broker:
+        yield broker
 
 
 @pytest.fixture(scope="module")
@@ -76,9 +75,8 @@ def proxy(queen):
 def shared_facade(proxy):
     """It has a token of its own, which no client must ever get the use of."""
     own = proxy.issue()
-    facade = Facade(proxy.url, QUEEN_KAFKA_SASL="plain", QUEEN_TOKEN=own.token, LOG_LEVEL="debug")
-    yield facade
-    facade.kill()
+    with Facade(proxy.url, QUEEN_KAFKA_SASL="plain", QUEEN_TOKEN=own.token, LOG_LEVEL="debug") as facade:
+        yield facade
     assert not [line for line in facade.log if "panicked" in line or "key-" in line], "no token may reach the log"
     assert not [call for call in proxy.calls_of(own) if call.scope in (PRODUCE, ADMIN)]
 

@@ -39,9 +39,8 @@ BROKEN = error(500, "The database has gone", "internal")
 
 @pytest.fixture(scope="module")
 def queen(tmp_path_factory):
-    broker = HttpNode(tmp_path_factory.mktemp("queen"), QUEEN_MAX_BODY_BYTES=str(BODY_BYTES_MAX))
-    yield broker
-    broker.kill()
+    with HttpNode(tmp_path_factory.mktemp("queen"), QUEEN_MAX_BODY_BYTES=str(BODY_BYTES_MAX)) as broker:
+        yield broker
 
 
 @pytest.fixture(scope="module")
@@ -52,10 +51,8 @@ def proxy(queen):
 
 @pytest.fixture(scope="module")
 def facade(proxy):
-    facade = Facade(proxy.url, QUEEN_KAFKA_SASL="plain", QUEEN_KAFKA_DEFAULT_PARTITIONS=str(DEFAULT_WIDTH))
-    yield facade
-    facade.kill()
-    assert not [line for line in facade.log if "panicked" in line]
+    with Facade(proxy.url, QUEEN_KAFKA_SASL="plain", QUEEN_KAFKA_DEFAULT_PARTITIONS=str(DEFAULT_WIDTH)) as facade:
+        yield facade
 
 
 @pytest.fixture

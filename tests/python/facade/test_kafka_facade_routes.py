@@ -1,6 +1,5 @@
 """What the broker's public routes offer a facade. On PostgreSQL, `one` and `other` are two brokers."""
 
-import contextlib
 import json
 import urllib.error
 import urllib.request
@@ -8,8 +7,9 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from conftest import TIMEOUT_S, eventually, fresh_database
+from conftest import TIMEOUT_S, eventually
 from credentials import SECRET, TENANTS, token
+from deployment import deployed
 from kafka_node import OPERATOR, HttpNode
 from kafka_transactions import Brokers, Producer
 from kafka_wire import TOPIC, ok
@@ -113,14 +113,8 @@ def envelope(time_ms):
 @pytest.fixture(scope="module", params=["sqlite", "postgres"])
 def nodes(request, tmp_path_factory):
     """Two brokers on PostgreSQL, or twice the same one on SQLite."""
-    with contextlib.ExitStack() as stack:
-        store = {"DATABASE_URL": stack.enter_context(fresh_database())} if request.param == "postgres" else {}
-        started = []
-        for _ in range(2 if store else 1):
-            started.append(HttpNode(tmp_path_factory.mktemp("node"), **store, **SECURE))
-            stack.callback(started[-1].kill)
-        yield started[0], started[-1]
-    assert not [line for node in started for line in node.log if "panicked" in line]
+    with deployed(HttpNode, request.param, tmp_path_factory, **SECURE) as deployment:
+        yield deployment.start_pair()
 
 
 @pytest.fixture

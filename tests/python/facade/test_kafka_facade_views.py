@@ -1,13 +1,13 @@
 """What the broker makes of a facade's keys: in its views, on its listener, for HTTP's consumers and for retention."""
 
-import contextlib
 import os
 import urllib.error
 import urllib.request
 from urllib.parse import quote
 
 import pytest
-from conftest import TIMEOUT_S, eventually, fresh_database
+from conftest import TIMEOUT_S, eventually
+from deployment import deployed
 from kafka_facade import Facade
 from kafka_groups import Group
 from kafka_keys import NAMESPACE, keys, put
@@ -18,14 +18,10 @@ from kafka_wire import Code, ok
 @pytest.fixture(scope="module", params=["sqlite", pytest.param("postgres", marks=pytest.mark.full)])
 def shared(request, tmp_path_factory):
     """A broker with a listener and a facade in front of it. Each test has a topic and a group of its own there."""
-    with contextlib.ExitStack() as stack:
-        store = {"DATABASE_URL": stack.enter_context(fresh_database())} if request.param == "postgres" else {}
-        node = Node(tmp_path_factory.mktemp("node"), RETENTION_INTERVAL_MS="200", **store)
-        stack.callback(node.kill)
-        facade = Facade(node.url)
-        stack.callback(facade.kill)
-        yield node, facade
-    assert not [line for line in node.log if "panicked" in line or "ERROR" in line]
+    with deployed(Node, request.param, tmp_path_factory, RETENTION_INTERVAL_MS="200") as deployment:
+        node = deployment.start()
+        yield node, deployment.enter_context(Facade(node.url))
+    assert not [line for line in node.log if "ERROR" in line]
 
 
 class Team:

@@ -1,13 +1,11 @@
-"""`queen backup`, and the brokers and values that the tests of backups and restores use."""
+"""`queen backup`, and the values that the tests of backups and restores use."""
 
-import contextlib
 import json
 import os
 import random
 import subprocess
 
 from conftest import TIMEOUT_S
-from kafka_node import Node
 
 # Large enough to go into a file.
 VALUE_BYTES = 400_000
@@ -27,16 +25,6 @@ def backed_up(data_dir, to):
     done = back_up(data_dir, to)
     assert done.returncode == 0, done.stderr
     return json.loads(done.stdout)
-
-
-@contextlib.contextmanager
-def serving(data_dir, **settings):
-    node = Node(data_dir, **settings)
-    try:
-        yield node
-    finally:
-        node.kill()
-        print("".join(node.log))
 
 
 def files(directory):

@@ -2,20 +2,22 @@
 
 import contextlib
 import functools
-import http.server
 import json
 import os
 import pty
 import subprocess
 import tempfile
-import threading
-import urllib.request
 from pathlib import Path
 
-from conftest import TIMEOUT_S, eventually, free_ports, fresh_database
+from conftest import TIMEOUT_S, eventually, fresh_database
+from deployment import Deployment
 from kafka_node import Node
-from mesh_nodes import PATIENT
+from mesh_nodes import PATIENT, is_meshed
 from users import Operator
+
+from perf.lib.harness import http_server
+from perf.lib.harness.broker import mesh_settings
+from perf.lib.harness.http_server import HttpServer
 
 IDS = ["a", "b", "c"]
 
@@ -83,64 +85,28 @@ def lines(values):
 @contextlib.contextmanager
 def three_brokers(**settings):
     """Three members of a cluster on one PostgreSQL."""
-    with tempfile.TemporaryDirectory() as parent, contextlib.ExitStack() as stack:
-        database = stack.enter_context(fresh_database())
-        ports, nodes = free_ports(3), []
-        for number, (name, port) in enumerate(zip(IDS, ports, strict=True), 1):
-            nodes.append(Node(
-                Path(parent) / name, DATABASE_URL=database, QUEEN_SERVER_ID=name, QUEEN_KAFKA_NODE_ID=str(number),
-                QUEEN_MESH_PORT=str(port), QUEEN_MESH_BIND_ADDR="127.0.0.1", QUEEN_SYNC_SECRET="what all of them know",
-                # As in Kubernetes, each finds itself among its peers.
-                QUEEN_MESH_PEERS=",".join(f"127.0.0.1:{peer}" for peer in ports),
-                # So a switch reaches the others through the mesh, or not at all.
-                QUEEN_CACHE_REFRESH_INTERVAL_MS="3600000", **PATIENT, **settings,
-            ))
-            stack.callback(nodes[-1].kill)
+    with tempfile.TemporaryDirectory() as parent, fresh_database() as url, Deployment(Node, Path(parent), url, **settings) as cluster:
+        nodes = [
+            # With so rare a refresh, a switch reaches the others through the mesh, or not at all.
+            cluster.start(**mesh, **PATIENT, QUEEN_KAFKA_NODE_ID=str(number), QUEEN_CACHE_REFRESH_INTERVAL_MS="3600000")
+            for number, mesh in enumerate(mesh_settings(IDS, lists_itself=True), 1)
+        ]
         eventually("all members", lambda: all(map(reaches_all, nodes)))
         yield nodes
 
 
 def reaches_all(node):
     # A broker without users ignores the key.
-    get = functools.partial(Operator(node.url).ok, "GET")
-    status = get("/status")
-    versions = {shard["membersVersion"] for shard in status["shards"] if shard["role"] == "data"}
-    has_all = len(status["mesh"]["members"]) == len(IDS) and versions == {status["mesh"]["membersVersion"]}
-    return has_all and not any(get("/api/v1/ephemeral/queues?cluster=true")["failed"] for _ in range(16))
+    return is_meshed(functools.partial(Operator(node.url).ok, "GET"), IDS)
 
 
 @contextlib.contextmanager
 def server(answer):
     """The URL of a server. `answer(request, body)` returns status, headers and body, or None to hang up."""
-
-    class Handler(http.server.BaseHTTPRequestHandler):
-        def do_GET(self):
-            if answered := answer(self, self.rfile.read(int(self.headers.get("content-length", 0)))):
-                status, headers, body = answered
-                self.send_response(status)
-                for name, value in {**headers, "content-length": len(body)}.items():
-                    self.send_header(name, str(value))
-                self.end_headers()
-                self.wfile.write(body)
-
-        do_POST = do_GET
-
-        def log_message(self, *_):
-            pass
-
-    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler) as listener:
-        threading.Thread(target=listener.serve_forever, args=(0.01,), daemon=True).start()
-        try:
-            yield f"http://127.0.0.1:{listener.server_port}"
-        finally:
-            listener.shutdown()
+    with HttpServer(lambda request: answer(request, request.body), keeps_alive=False) as listener:
+        yield listener.url
 
 
 def forward(url, path, body):
     """What a proxy gets from a broker."""
-    try:
-        response = urllib.request.urlopen(url + path, body or None, TIMEOUT_S)
-    except urllib.error.HTTPError as refusal:
-        response = refusal
-    with response:
-        return response.status, {"link": link} if (link := response.headers["link"]) else {}, response.read()
+    return http_server.forward(url, "POST" if body else "GET", path, body, only="link")

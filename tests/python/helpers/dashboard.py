@@ -1,16 +1,15 @@
 """Tabs with the live page, and proxies in front of it. A tab must ask nothing but the broker, and log no error."""
 
 import contextlib
-import http.client
-import http.server
 import os
-import threading
 import urllib.parse
 
 import chromium
 import pytest
 from conftest import TIMEOUT_S, eventually
 from credentials import SECRET
+
+from perf.lib.harness.http_server import HttpServer, forward
 
 TOKENS = {"JWT_ENABLED": "true", "JWT_SECRET": SECRET}
 SCRIPT = "<script>window.broken=1</script><img src=x onerror=window.broken=1>"
@@ -104,48 +103,16 @@ def open_tab(browser, start_node):
 
 
 @contextlib.contextmanager
-def serve(handle):
-    """A web server that passes each request's handler to `handle`, which returns the status, headers and body."""
-
-    class Handler(http.server.BaseHTTPRequestHandler):
-        def do_GET(self):
-            status, headers, body = handle(self)
-            with contextlib.suppress(ConnectionError):
-                self.send_response_only(status)
-                for name, value in headers:
-                    self.send_header(name, value)
-                self.end_headers()
-                self.wfile.write(body)
-
-        do_POST = do_OPTIONS = do_GET
-
-    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        try:
-            yield f"http://127.0.0.1:{server.server_port}"
-        finally:
-            server.shutdown()
-
-
-@contextlib.contextmanager
 def proxy(choose, prefix="", headers=None):
     """A reverse proxy to the broker that `choose` returns for a path. It rewrites Host and `headers`: None drops one."""
 
-    def forward(request):
+    def respond(request):
         path = request.path.removeprefix(prefix)
-        body = request.rfile.read(int(request.headers.get("content-length", 0)))
         passed = {name.lower(): value for name, value in request.headers.items()} | {"host": None} | (headers or {})
-        address = choose(path).url.removeprefix("http://")
-        try:
-            with contextlib.closing(http.client.HTTPConnection(address, timeout=TIMEOUT_S)) as connection:
-                connection.request(request.command, path, body or None, {name: it for name, it in passed.items() if it})
-                answer = connection.getresponse()
-                return answer.status, answer.getheaders(), answer.read()
-        except OSError:
-            return 502, [], b"Bad Gateway"
+        return forward(choose(path).url, request.command, path, request.body, {name: it for name, it in passed.items() if it})
 
-    with serve(forward) as url:
-        yield url + prefix
+    with HttpServer(respond, keeps_alive=False) as server:
+        yield server.url + prefix
 
 
 def push(node, kind, queue, payloads):

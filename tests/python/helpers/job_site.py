@@ -9,7 +9,8 @@ from typing import NamedTuple
 
 import pytest
 from conftest import TIMEOUT_S
-from timer_site import Site
+from deployment import Deployment
+from timer_site import TimerNode
 
 QUEUE, GROUP = "jobs", "workers"
 SWITCH = {"QUEEN_JOB_OPTIONS": "true"}
@@ -103,16 +104,16 @@ def names(messages):
 @pytest.fixture(params=["sqlite", "postgres"])
 def job_store(request, tmp_path):
     url = request.getfixturevalue("database") if request.param == "postgres" else None
-    with contextlib.closing(Site(tmp_path, url)) as site:
+    with Deployment(TimerNode, tmp_path, url) as site:
         yield site
 
 
 @pytest.fixture
 def job_pair(database, tmp_path):
     """Two brokers with the switch on one PostgreSQL, without a mesh."""
-    with contextlib.closing(Site(tmp_path, database)) as site:
+    with Deployment(TimerNode, tmp_path, database) as site:
         yield [start(site, **SWITCH) for _ in range(2)]
 
 
 def start(site, **settings):
-    return Jobs(site.start(**settings).broker.url)
+    return Jobs(site.start(**settings).url)

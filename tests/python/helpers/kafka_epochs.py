@@ -5,8 +5,9 @@ import sqlite3
 import struct
 
 from kafka_batches import TIME_MS, Record, batch
-from kafka_cluster import query
 from kafka_wire import TOPIC, fetched, ok, request
+
+from perf.lib.harness.postgres import query
 
 FENCED_LEADER_EPOCH = 74
 

@@ -3,38 +3,27 @@
 import contextlib
 import os
 import re
-import signal
 import socket
 import ssl
-import subprocess
-import threading
 from pathlib import Path
 
 import pytest
-from conftest import TIMEOUT_S, eventually, free_ports
+from conftest import COMMON_SETTINGS, UnderTest, eventually, given
 from kafka_wire import Wire, ok
+
+from perf.lib.harness.broker import address_settings
+from perf.lib.harness.children import free_port
 
 
 def facade_program():
     return Path(os.environ["QUEEN_BIN"]).with_name("queen-kafka")
 
 
-def address_settings(port):
-    return dict.fromkeys(("QUEEN_KAFKA_ADDR", "QUEEN_KAFKA_ADVERTISED_ADDR"), f"127.0.0.1:{port}")
-
-
 def facade_environment(queen_url, port, settings):
     """A setting whose value is None is left out, but never QUEEN_URL: its default is not a server of the test."""
     assert queen_url.strip() and "QUEEN_URL" not in settings
-    environment = {
-        "NO_COLOR": "1",
-        "QUEEN_URL": queen_url,
-        "QUEEN_DATA_CPUS": ",".join(map(str, sorted(os.sched_getaffinity(0))[:2])),
-        "QUEEN_KAFKA_GROUP_JOIN_DELAY_MS": "0",
-        **address_settings(port),
-        **settings,
-    }
-    return {name: value for name, value in environment.items() if value is not None}
+    own = {"QUEEN_URL": queen_url, "QUEEN_KAFKA_GROUP_JOIN_DELAY_MS": "0"}
+    return given(COMMON_SETTINGS | own | address_settings(port) | settings)
 
 
 def is_listening(port):
@@ -51,49 +40,31 @@ def peak_memory_mib(pid):
     return (int(peak_kib) - sum(map(int, code_kib))) // 1024
 
 
-@contextlib.contextmanager
-def frozen(pid):
-    """The process stands still from the start of the block to its end."""
-
-    def has_stopped():
-        return all("\tT (stopped)" in thread.read_text() for thread in Path(f"/proc/{pid}/task").glob("*/status"))
-
-    os.kill(pid, signal.SIGSTOP)
-    try:
-        eventually("the process to stand still", has_stopped)
-        yield
-    finally:
-        os.kill(pid, signal.SIGCONT)
-
-
-class Facade:
+class Facade(UnderTest):
     """A facade that keeps its address and its log when it restarts. `ca` is the authority of its certificate, if any.
 
     With `wait=False` it may not listen yet, or fail to boot: call `wait_until_listening` or `wait`.
     """
 
-    def __init__(self, queen_url, ca=None, port=None, log=None, wait=True, **settings):
-        self.port = port or free_ports(1)[0]
+    def __init__(self, queen_url, ca=None, port=None, output=None, wait=True, **settings):
+        super().__init__("the facade", [facade_program()])
+        self.port = port or free_port()
         self.address = f"127.0.0.1:{self.port}"
         self.ca = ca
-        self.log = [] if log is None else log
+        self.output = output or self.output
         self._queen_url, self.settings = queen_url, settings
-        self._start(wait)
+        self.start(wait)
 
-    @property
-    def pid(self):
-        return self._process.pid
+    def environment(self):
+        return facade_environment(self._queen_url, self.port, self.settings)
 
-    def is_running(self):
-        return self._process.poll() is None
+    def start(self, wait=True):
+        super().start()
+        if wait:
+            self.wait_until_listening()
 
     def wait_until_listening(self):
-        try:
-            eventually("the facade's port", lambda: not self.is_running() or is_listening(self.port))
-            assert self.is_running()
-        except AssertionError:
-            self.kill()
-            raise AssertionError("the facade does not listen:\n" + "".join(self.log)) from None
+        self.wait_until_ready(lambda: is_listening(self.port) and self.is_running())
 
     def connect(self, password=None):
         wire = Wire(self.port, self.ca and ssl.create_default_context(cafile=self.ca))
@@ -101,66 +72,20 @@ class Facade:
             ok(wire.log_in(password))
         return wire
 
-    def wait_for_log(self, text):
-        """Returns the first line that contains `text`."""
-        return eventually(f"{text!r} in the log", lambda: next((line for line in self.log if text in line), None))
-
-    def stop(self):
-        """Sends SIGTERM, waits for the exit and returns the exit status."""
-        self._process.terminate()
-        return self.wait()
-
-    def wait(self):
-        """Waits for the exit and for the whole log, and returns the exit status."""
-        status = self._process.wait(TIMEOUT_S)
-        self._reader.join()
-        return status
-
-    def kill(self):
-        self._process.kill()
-        self.wait()
-
     def restart(self, wait=True, **settings):
         """Kills the facade if it still runs, and starts another in its place, with these settings changed."""
         self.kill()
         # With io_uring the port outlives the process for a moment.
         eventually("the facade's port to close", lambda: not is_listening(self.port))
         self.settings |= settings
-        self._start(wait)
-
-    def frozen(self):
-        return frozen(self.pid)
+        self.start(wait)
 
     def peak_memory_mib(self):
         return peak_memory_mib(self.pid)
-
-    def _start(self, wait):
-        self._process = subprocess.Popen(
-            facade_program(), env=facade_environment(self._queen_url, self.port, self.settings),
-            stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, errors="replace",
-        )
-        self._reader = threading.Thread(target=self._read_log, daemon=True)
-        self._reader.start()
-        if wait:
-            self.wait_until_listening()
-
-    def _read_log(self):
-        with self._process.stdout as lines:
-            for line in lines:
-                self.log.append(line)
 
 
 @pytest.fixture
 def start_facade():
     """Starts facades that are killed after the test. A panic in one of them fails the test."""
-    facades = []
-
-    def start(queen_url, **options):
-        facades.append(Facade(queen_url, **options))
-        return facades[-1]
-
-    yield start
-    for facade in facades:
-        facade.kill()
-        print("".join(facade.log))
-    assert not [line for facade in facades for line in facade.log if "panicked" in line]
+    with contextlib.ExitStack() as running:
+        yield lambda queen_url, **options: running.enter_context(Facade(queen_url, **options))

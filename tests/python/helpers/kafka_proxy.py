@@ -6,21 +6,19 @@ It knows keys, each with a tenant and scopes, and sorts routes by the scope that
 from __future__ import annotations
 
 import contextlib
-import http.client
 import json
 import re
-import socket
 import ssl
 import threading
 import uuid
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from typing import Any, Literal
-from urllib.parse import urlsplit
+from typing import Literal
 
 from conftest import TIMEOUT_S
+
+from perf.lib.harness.http_server import HttpServer, Request, Response, forward
 
 READ, PRODUCE, CONSUME, ADMIN = "read", "produce", "consume", "admin"
 ALL_SCOPES = (READ, PRODUCE, CONSUME, ADMIN)
@@ -117,32 +115,23 @@ class Call:
     status: int = 0
 
 
-class Proxy(ThreadingHTTPServer):
+class Proxy(HttpServer):
     """With `certificates`, a directory that `certify` has filled, it speaks TLS. Its routes are below `prefix`."""
 
-    request_queue_size = 128
-
     def __init__(self, broker_url: str, certificates: Path | None = None, prefix: str = "") -> None:
-        super().__init__(("127.0.0.1", 0), Handler)
-        self.broker, self.prefix = urlsplit(broker_url).netloc, prefix
+        tls = None
+        if certificates:
+            tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+            tls.load_cert_chain(certificates / "broker.pem", certificates / "key.pem")
+        super().__init__(self._respond, tls=tls)
+        self._broker_url, self._prefix, self._is_closed = broker_url, prefix, threading.Event()
+        self.url += prefix
         self.keys: dict[str, Key] = {}
         self.calls: list[Call] = []
-        self.is_closed = threading.Event()
-        self.url = f"http://127.0.0.1:{self.server_port}{prefix}"
-        if certificates:
-            context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-            context.load_cert_chain(certificates / "broker.pem", certificates / "key.pem")
-            self.socket = context.wrap_socket(self.socket, server_side=True, do_handshake_on_connect=False)
-            self.url = f"https://localhost:{self.server_port}{prefix}"
-        threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
 
     def __exit__(self, *_: object) -> None:
-        self.is_closed.set()
-        self.shutdown()
-        self.server_close()
-
-    def handle_error(self, request: Any, client_address: Any) -> None:
-        """A facade closes connections whenever it likes."""
+        self._is_closed.set()
+        super().__exit__()
 
     def issue(self, *scopes: str, tenant: str | None = None, identity: IdentityMode = "named") -> Key:
         """A new key, by default with all scopes and of a new tenant."""
@@ -154,40 +143,19 @@ class Proxy(ThreadingHTTPServer):
         """Its calls so far, or those with exactly this path, whatever their query."""
         return [call for call in self.calls if call.token == key.token and path in (None, call.path.split("?")[0])]
 
-
-class Handler(BaseHTTPRequestHandler):
-    protocol_version = "HTTP/1.1"
-    disable_nagle_algorithm = True
-    server: Proxy
-
-    def setup(self) -> None:
-        super().setup()
-        self._upstream = http.client.HTTPConnection(self.server.broker, timeout=TIMEOUT_S)
-
-    def finish(self) -> None:
-        self._upstream.close()
-        super().finish()
-
-    def log_message(self, format: str, *args: Any) -> None:
-        """`Proxy.calls` has them all."""
-
-    def serve(self) -> None:
-        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        token = self.headers.get("Authorization", "").removeprefix("Bearer ") or None
-        key, path = self.server.keys.get(token or ""), self.path.removeprefix(self.server.prefix)
-        is_routed = self.path.startswith(self.server.prefix)
-        scope = scope_of(self.command, path.split("?")[0], body) if is_routed else UNKNOWN
-        call = Call(self.command, path, body, self.headers["Host"], token, key.tenant if key else None, scope)
-        self.server.calls.append(call)
+    def _respond(self, request: Request) -> Response | None:
+        token = request.headers.get("Authorization", "").removeprefix("Bearer ") or None
+        key, path = self.keys.get(token or ""), request.path.removeprefix(self._prefix)
+        is_routed = request.path.startswith(self._prefix)
+        scope = scope_of(request.command, path.split("?")[0], request.body) if is_routed else UNKNOWN
+        call = Call(request.command, path, request.body, request.headers["Host"], token, key.tenant if key else None, scope)
+        self.calls.append(call)
         answer = self._answer(call, key)
         if answer is None:
-            self.server.is_closed.wait(TIMEOUT_S)
-            self.connection.shutdown(socket.SHUT_RDWR)
-            return
+            self._is_closed.wait(TIMEOUT_S)
+            return None
         call.status = answer.status
-        headers = {"Content-Length": len(answer.body), **answer.headers}
-        head = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
-        self.wfile.write(f"HTTP/1.1 {answer.status} \r\n{head}\r\n".encode() + answer.body)
+        return Response(answer.status, answer.headers, answer.body)
 
     def _answer(self, call: Call, key: Key | None) -> Answer | None:
         if key is None:
@@ -201,15 +169,6 @@ class Handler(BaseHTTPRequestHandler):
             return Answer(200, json.dumps({"tenant_id": key.tenant}).encode())
         if call.scope != IDENTITY and call.scope not in key.scopes:
             return forbidden(f"This key lacks the scope {call.scope}")
-        try:
-            self._upstream.request(call.method, call.path, call.body or None, {"x-queen-tenant": key.tenant})
-            response = self._upstream.getresponse()
-            headers = {name: value for name, value in response.getheaders() if name.lower() == "retry-after"}
-            return Answer(response.status, response.read(), headers)
-        except (OSError, http.client.HTTPException):
-            self._upstream.close()
-            return Answer(502, b"<html><body>Bad Gateway</body></html>")
-
-
-for _method in "GET", "POST", "PUT", "PATCH", "DELETE":
-    setattr(Handler, f"do_{_method}", Handler.serve)
+        tenant = {"x-queen-tenant": key.tenant}
+        status, headers, body = forward(self._broker_url, call.method, call.path, call.body, tenant, only="retry-after")
+        return Answer(status, body, headers)

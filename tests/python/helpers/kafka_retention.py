@@ -5,10 +5,12 @@ import sqlite3
 import uuid
 
 import pytest
-from conftest import eventually, free_ports
-from kafka_cluster import query
+from conftest import eventually
 from kafka_wire import LATEST, TOPIC_RESOURCE, ok, request
 from store_features import catch_up
+
+from perf.lib.harness.broker import mesh_settings
+from perf.lib.harness.postgres import query
 
 SET, DELETE = 0, 1
 HOUR_MS = "3600000"
@@ -44,32 +46,20 @@ def run_sql(node, store, statement):
     if store:
         return query(store["DATABASE_URL"], statement.replace("@", "queen."))
     catch_up(node)
-    with contextlib.closing(sqlite3.connect(node._data_dir / "queen.db")) as file, file:
+    with contextlib.closing(sqlite3.connect(node.data_dir / "queen.db")) as file, file:
         return "".join(str(row[0]) for row in file.execute(statement.replace("@", "")))
 
 
 @pytest.fixture
 def pair(database, start_node):
     """Two brokers with a mesh. Only the first runs retention, and neither polls the database for long."""
-    ports = free_ports(2)
-
-    def start(at, retention_ms):
-        return start_node(
-            DATABASE_URL=database,
-            QUEEN_SERVER_ID=f"queen-{at}",
-            QUEEN_SYNC_SECRET="what both of them know",
-            QUEEN_MESH_BIND_ADDR="127.0.0.1",
-            QUEEN_MESH_PORT=str(ports[at]),
-            QUEEN_MESH_PEERS=f"127.0.0.1:{ports[1 - at]}",
-            QUEEN_CACHE_REFRESH_INTERVAL_MS=HOUR_MS,
-            POP_WAIT_MAX_INTERVAL_MS=HOUR_MS,
-            RETENTION_INTERVAL_MS=retention_ms,
-        )
+    shared = {"DATABASE_URL": database, "QUEEN_CACHE_REFRESH_INTERVAL_MS": HOUR_MS, "POP_WAIT_MAX_INTERVAL_MS": HOUR_MS}
+    first, second = (shared | mesh for mesh in mesh_settings(["queen-0", "queen-1"]))
 
     def is_linked(node):
         stats = node.get("/internal/api/shared-state/stats")
         return stats["servers_alive"] == 1 and all(peer["connected"] for peer in stats["peers"])
 
-    nodes = start(0, "100"), start(1, HOUR_MS)
+    nodes = start_node(**first, RETENTION_INTERVAL_MS="100"), start_node(**second, RETENTION_INTERVAL_MS=HOUR_MS)
     eventually("the mesh", lambda: all(map(is_linked, nodes)))
     return nodes

@@ -88,7 +88,7 @@ def remove_rules(wire, **fields):
     return sorted(rule_of(acl, acl) for acl in ok(result).matching_acls)
 
 
-class Site:
+class AclSessions:
     """A node with users. `admin` is an operator's connection, and `user` one of `User:test`, who has no role."""
 
     def __init__(self, node):

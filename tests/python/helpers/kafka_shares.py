@@ -1,11 +1,11 @@
 """The requests of share groups, sent one by one, to Queen on either database or to Apache Kafka."""
 
 import base64
-import contextlib
 import uuid
 
 import pytest
-from conftest import eventually, fresh_database
+from conftest import eventually
+from deployment import deployed
 from kafka_batches import batch, decode
 from kafka_consumer_protocol import IDS, NAMED, ask, encode, pairs
 from kafka_groups import Group
@@ -266,9 +266,5 @@ def share_server(request, tmp_path_factory):
     if request.param == "apache":
         yield request.getfixturevalue("share_oracle")
         return
-    with contextlib.ExitStack() as running:
-        store = {"DATABASE_URL": running.enter_context(fresh_database())} if request.param == "postgres" else {}
-        node = Node(tmp_path_factory.mktemp("node"), **store)
-        running.callback(node.kill)
-        yield node
-    assert not [line for line in node.log if "panicked" in line]
+    with deployed(Node, request.param, tmp_path_factory) as deployment:
+        yield deployment.start()

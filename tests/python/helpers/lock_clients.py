@@ -8,6 +8,7 @@ import urllib.parse
 from pathlib import Path
 
 from conftest import TIMEOUT_S
+from deployment import Deployment
 from kafka_node import HttpNode
 
 
@@ -63,10 +64,5 @@ class Api:
 @contextlib.contextmanager
 def brokers(count=1, **settings):
     """Brokers that several tests share. A panic in one of them is a failure."""
-    with tempfile.TemporaryDirectory() as parent, contextlib.ExitStack() as stack:
-        nodes = []
-        for number in range(count):
-            nodes.append(HttpNode(Path(parent) / str(number), **settings))
-            stack.callback(nodes[-1].kill)
-        yield nodes
-    assert not [line for node in nodes for line in node.log if "panicked" in line]
+    with tempfile.TemporaryDirectory() as parent, Deployment(HttpNode, Path(parent), **settings) as deployment:
+        yield [deployment.start() for _ in range(count)]

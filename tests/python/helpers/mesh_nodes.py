@@ -4,7 +4,9 @@ import json
 import urllib.request
 
 import pytest
-from conftest import TIMEOUT_S, Broker, eventually, free_ports
+from conftest import TIMEOUT_S, eventually
+
+from perf.lib.harness.broker import mesh_settings
 
 IDS = ["queen-1", "queen-2", "queen-3"]
 # No member counts as dead because the machine has stalled.
@@ -18,36 +20,23 @@ def call(node, route, body=None):
         return json.load(response)
 
 
-def is_connected(node):
-    """Whether every shard of a node sees all members and reaches them."""
-    status = node.get("/status")
-    shards = [shard for shard in status["shards"] if shard["role"] == "data"]
-    knows_all = [member["id"] for member in status["mesh"]["members"]] == IDS
-    if not knows_all or any(shard["membersVersion"] != status["mesh"]["membersVersion"] for shard in shards):
-        return False
+def is_meshed(get, ids):
+    """Whether every shard of a broker sees these members and reaches them. `get` asks that broker."""
+    status = get("/status")
+    versions = {shard["membersVersion"] for shard in status["shards"] if shard["role"] == "data"}
+    knows_all = [member["id"] for member in status["mesh"]["members"]] == ids and versions == {status["mesh"]["membersVersion"]}
     # The kernel chooses the shard of a connection. 16 requests reach all shards.
-    return all(not node.get("/api/v1/ephemeral/queues?cluster=true")["failed"] for _ in range(16))
+    return knows_all and not any(get("/api/v1/ephemeral/queues?cluster=true")["failed"] for _ in range(16))
+
+
+def is_connected(node):
+    return is_meshed(node.get, IDS)
 
 
 @pytest.fixture
-def nodes(tmp_path):
+def nodes(start_node):
     """Three nodes without a database that are peers of each other."""
-    ports, started = free_ports(3), []
-    try:
-        for node_id, port in zip(IDS, ports):
-            peers = ",".join(f"127.0.0.1:{other}" for other in ports if other != port)
-            started.append(Broker(tmp_path / node_id, settings={
-                "QUEEN_SERVER_ID": node_id,
-                "QUEEN_MESH_PORT": str(port),
-                "QUEEN_MESH_BIND_ADDR": "127.0.0.1",
-                "QUEEN_MESH_PEERS": peers,
-                "QUEEN_SYNC_SECRET": "what all of them know",
-                **PATIENT,
-            }))
-        for node in started:
-            eventually("all members", lambda node=node: is_connected(node))
-        yield started
-    finally:
-        for node in started:
-            node.kill()
-            print("".join(node.log))
+    started = [start_node("http", **mesh, **PATIENT) for mesh in mesh_settings(IDS)]
+    for node in started:
+        eventually("all members", lambda node=node: is_connected(node))
+    return started

@@ -1,9 +1,8 @@
 """Queues with leases per message, and a broker on each database that the tests of a module share."""
 
-import contextlib
 
 import pytest
-from conftest import fresh_database
+from deployment import deployed
 from job_site import GROUP, HOUR_MS, SWITCH, Jobs, ack_of
 from kafka_node import Node, new_name
 
@@ -59,12 +58,8 @@ class Parallel(Jobs):
 
 @pytest.fixture(scope="module", params=["sqlite", "postgres"])
 def lease_node(request, tmp_path_factory):
-    with contextlib.ExitStack() as stack:
-        store = {"DATABASE_URL": stack.enter_context(fresh_database())} if request.param == "postgres" else {}
-        node = Node(tmp_path_factory.mktemp("leases"), RETENTION_INTERVAL_MS="100", **SWITCH, **store)
-        yield node
-        node.kill()
-        print("".join(node.log))
+    with deployed(Node, request.param, tmp_path_factory, RETENTION_INTERVAL_MS="100", **SWITCH) as deployment:
+        yield deployment.start()
 
 
 @pytest.fixture

@@ -1,25 +1,25 @@
 """Ways to take PostgreSQL away for a while, and a producer that keeps sending through an outage."""
 
 import contextlib
+import functools
 import subprocess
 import threading
 import urllib.parse
 from pathlib import Path
 
 from confluent_kafka import Producer
-from conftest import POSTGRES, TIMEOUT_S, assert_private, eventually
+from conftest import TIMEOUT_S, assert_private, eventually
 from kafka_node import WIDTH
 from kafka_wire import TOPIC
+
+from perf.lib.harness.postgres import SCRIPT, query
 
 
 @contextlib.contextmanager
 def outage(database):
     """Ends the connections to a database, and refuses new ones meanwhile."""
     server, _, name = database.rpartition("/")
-
-    def run(statement):
-        subprocess.run(["psql", "-qX", f"{server}/template1", "-c", statement], check=True, timeout=TIMEOUT_S)
-
+    run = functools.partial(query, f"{server}/template1")
     run(f"ALTER DATABASE {name} ALLOW_CONNECTIONS false")
     run(f"SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE datname = '{name}'")
     yield
@@ -35,8 +35,7 @@ class Postgres:
         self._data = Path(self.run("SHOW data_directory"))
 
     def run(self, statement):
-        command = ["psql", "-qXAt", self.url, "-c", statement]
-        return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True, timeout=TIMEOUT_S).stdout.strip()
+        return query(self.url, statement)
 
     @contextlib.contextmanager
     def stopped(self, mode="fast"):
@@ -59,14 +58,13 @@ class Postgres:
 
     def promote(self):
         """Waits until it runs, and makes it a primary with a new timeline."""
-        command = ["psql", "-qX", self.url, "-c", "SELECT pg_promote()"]
-        eventually("the promotion", lambda: subprocess.run(command, capture_output=True, check=False).returncode == 0)
+        eventually("the promotion", lambda: query(self.url, "SELECT pg_promote()", may_fail=True))
 
     def _start(self):
         self._control("start", "-l", self._data / "../log", "-o", f"-p {urllib.parse.urlsplit(self.url).port}")
 
     def _control(self, *arguments):
-        command = [POSTGRES, "exec", "pg_ctl", "-D", self._data, *arguments]
+        command = [SCRIPT, "exec", "pg_ctl", "-D", self._data, *arguments]
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL, timeout=TIMEOUT_S)
 
 

@@ -23,14 +23,8 @@ def echo(payload):
     return payload
 
 
-@contextlib.contextmanager
 def started(directory, scheme="http", **settings):
-    broker = Broker(directory, scheme, settings)
-    try:
-        yield broker
-    finally:
-        broker.kill()
-        print("".join(broker.log))
+    return Broker(directory, scheme, settings)
 
 
 @contextlib.asynccontextmanager

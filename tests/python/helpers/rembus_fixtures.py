@@ -2,6 +2,7 @@
 
 import pytest
 from conftest import TIMEOUT_S, Broker
+from deployment import Deployment
 
 
 @pytest.fixture(autouse=True)
@@ -14,12 +15,5 @@ def home(tmp_path, monkeypatch):
 @pytest.fixture
 def start(tmp_path):
     """Starts brokers with other settings."""
-    started = []
-
-    def start_one(**settings):
-        started.append(Broker(tmp_path / f"data-{len(started)}", settings=settings))
-        return started[-1]
-
-    yield start_one
-    for broker in started:
-        broker.kill()
+    with Deployment(lambda data_dir, **settings: Broker(data_dir, settings=settings), tmp_path / "started") as deployment:
+        yield deployment.start

@@ -4,19 +4,16 @@ import itertools
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
-from conftest import eventually, free_ports
+from conftest import eventually
 from job_site import Jobs, names
 from mesh_nodes import IDS, PATIENT, is_connected
 
+from perf.lib.harness.broker import mesh_settings
+
 
 def start_mesh(start_node, url, programs=(None, None, None), **settings):
-    ports, nodes = free_ports(3), []
-    for node_id, port, program in zip(IDS, ports, programs):
-        nodes.append(start_node(
-            program=program, DATABASE_URL=url, QUEEN_SERVER_ID=node_id, QUEEN_MESH_PORT=str(port),
-            QUEEN_MESH_BIND_ADDR="127.0.0.1", QUEEN_SYNC_SECRET="what all of them know",
-            QUEEN_MESH_PEERS=",".join(f"127.0.0.1:{other}" for other in ports if other != port), **PATIENT, **settings,
-        ))
+    members = zip(mesh_settings(IDS), programs)
+    nodes = [start_node(program=program, DATABASE_URL=url, **mesh, **PATIENT, **settings) for mesh, program in members]
     eventually("a mesh", lambda: all(map(is_connected, nodes)))
     return nodes
 

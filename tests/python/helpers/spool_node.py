@@ -22,10 +22,6 @@ class SpoolNode(HttpNode):
             return self.get("/health")["status"] in ("healthy", "degraded")
         return False
 
-    def restart_with(self, **settings):
-        self._settings |= settings
-        self.restart()
-
     def send(self, method, route, body=None, tenant=None):
         """Returns the status and the JSON of the response."""
         connection = http.client.HTTPConnection(self.url.removeprefix("http://"), timeout=TIMEOUT_S)
@@ -71,9 +67,6 @@ class SpoolNode(HttpNode):
 
     def payloads(self, queue="q", tenant=None):
         return [message["data"] for message in self.messages(queue, tenant)]
-
-    def logged(self, text):
-        return eventually(f"{text!r} in the log", lambda: [line for line in self.log if text in line])
 
 
 def item(payload, queue="q", **members):

@@ -97,9 +97,7 @@ class Store:
 
     def kill(self):
         if self.node:
-            self.node.kill()
-            print("".join(self.node.log))
-            assert not [line for line in self.node.log if "panicked" in line]
+            self.node.close()
 
     def append(self, *numbers):
         for number in numbers:

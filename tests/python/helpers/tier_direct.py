@@ -10,12 +10,12 @@ from conftest import eventually
 from kafka_batches import batch
 from kafka_wire import TOPIC, ok
 from tier_s3 import MemoryBucket
-from tier_site import KAFKA_STORAGE_ERROR, NEVER_S, Site, digests, noise
+from tier_site import KAFKA_STORAGE_ERROR, NEVER_S, TierSite, digests, noise
 
 DIRECT = {"direct.writes": "true"}
 
 
-class DirectSite(Site):
+class DirectSite(TierSite):
     """Its mover moves nothing, so every body in the bucket was written directly."""
 
     def start(self, **settings):

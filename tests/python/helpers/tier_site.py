@@ -10,13 +10,14 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from conftest import TIMEOUT_S, eventually
+from conftest import TIMEOUT_S, eventually, given
+from deployment import Deployment
 from kafka_batches import batch
-from kafka_cluster import query
 from kafka_node import Node
 from kafka_wire import TOPIC, ok
 from store_features import catch_up
 
+from perf.lib.harness.postgres import query
 from perf.lib.seaweed import Seaweed
 
 # Enough for a body to leave its row on either store.
@@ -92,24 +93,12 @@ class SeaweedBucket:
         self.server.request("DELETE", f"{self.prefix}/{name}")
 
 
-def given(settings):
-    return {name: str(value) for name, value in settings.items() if value is not None}
-
-
 class TierNode(Node):
-    """A broker with a Kafka port. A setting that is None is left out."""
-
-    def __init__(self, data_dir, **settings):
-        super().__init__(data_dir, **given(settings))
-        self.data_dir, self.earlier_log = data_dir, []
-
     def restart(self, **changes):
         """Stops the broker if it still runs, and starts it with these changes. So its caches are empty."""
-        if self._process.poll() is None:
+        if self.is_running():
             assert self.stop() == 0
-        self._settings = given(self._settings | changes)
-        self.earlier_log += self.log
-        super().restart()
+        super().restart(**changes)
 
     def tier(self):
         return self.get("/status")["tier"]
@@ -121,10 +110,6 @@ class TierNode(Node):
         """Waits until `tier` in /status has these fields, and returns it."""
         return eventually(f"a tier with {fields}", lambda: (it := self.tier()).items() >= fields.items() and it)
 
-    def logged(self, *texts):
-        """Waits for a line with all of these texts, and returns it."""
-        return eventually(f"{texts} in the log", lambda: [it for it in self.log if all(t in it for t in texts)])[0]
-
     def fill(self, values, topic=TOPIC, configs=None):
         """Creates a topic with one partition, and produces each value or record as a batch. Returns the connection."""
         wire = self.connect()
@@ -135,7 +120,7 @@ class TierNode(Node):
 
     def run(self, *arguments, **changes):
         """Runs a command of `queen` with this broker's settings."""
-        environment = given({"NO_COLOR": "1", "QUEEN_DATA_DIR": self.data_dir} | self._settings | changes)
+        environment = given({"NO_COLOR": "1", "QUEEN_DATA_DIR": self.data_dir} | self.settings | changes)
         command = [os.environ["QUEEN_BIN"], *arguments]
         return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
 
@@ -144,28 +129,15 @@ class TierNode(Node):
         return [base64.b64decode(message["data"]["v"]) for message in self.pop(f"autoAck=true&{query}", group)]
 
 
-class Site:
-    """A store, which is SQLite unless there is a `database`, with its bucket and the brokers that were started on it."""
+class TierSite(Deployment):
+    """A store with a bucket. Its brokers are EAGER unless their settings say otherwise. SQLite has only one."""
 
     def __init__(self, directory, database=None, bucket=None):
-        self.directory, self.database, self.nodes = directory, database, []
+        super().__init__(TierNode, directory, database)
         self.bucket = bucket or DirectoryBucket(directory / "bucket")
 
-    def __enter__(self):
-        return self
-
-    def __exit__(self, *_):
-        for node in self.nodes:
-            node.kill()
-            # pytest shows the output only for tests that fail.
-            print("".join(node.log))
-        assert not [line for node in self.nodes for line in node.earlier_log + node.log if "panicked" in line]
-
     def start(self, **settings):
-        """Starts a broker with the bucket and EAGER, unless `settings` say otherwise. SQLite has only one."""
-        defaults = {"DATABASE_URL": self.database} | self.bucket.settings | EAGER
-        self.nodes.append(TierNode(self.directory / f"node-{len(self.nodes)}", **defaults | settings))
-        return self.nodes[-1]
+        return super().start(**self.bucket.settings | EAGER | settings)
 
     def restart(self, node, **changes):
         """Restarts the only broker, and spares it the wait for the lease of its predecessor."""
@@ -240,7 +212,7 @@ class Site:
 @pytest.fixture(params=["sqlite", "postgres"])
 def site(request, tmp_path):
     """Each of the two stores, with a directory as its bucket."""
-    with Site(tmp_path, request.getfixturevalue("database") if request.param == "postgres" else None) as site:
+    with TierSite(tmp_path, request.getfixturevalue("database") if request.param == "postgres" else None) as site:
         yield site
 
 

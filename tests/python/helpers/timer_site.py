@@ -1,4 +1,4 @@
-"""Brokers on one store, and what the tests of timers ask of them."""
+"""What the tests of timers ask of a broker."""
 
 import base64
 import contextlib
@@ -6,11 +6,11 @@ import datetime
 import http.client
 import json
 import re
-import sqlite3
-import subprocess
 import uuid
 
-from conftest import TIMEOUT_S, Broker, eventually, free_ports
+from conftest import TIMEOUT_S, Broker, eventually
+
+from perf.lib.harness.children import free_port
 
 QUEUE = "later"
 MILLISECOND = datetime.timedelta(milliseconds=1)
@@ -38,20 +38,15 @@ def now():
     return datetime.datetime.now(datetime.UTC)
 
 
-class Node:
-    """A broker that keeps its port and its directory when it is started again."""
+class TimerNode(Broker):
+    """A broker that keeps its port and its program when it is started again."""
 
-    def __init__(self, directory, settings, program):
-        [self.port] = free_ports(1)
-        self.directory, self.log, self._program = directory, [], program
-        self._settings = {"PORT": str(self.port)} | settings
-        self.start()
+    def __init__(self, data_dir, program=None, **settings):
+        self.port, self.program = free_port(), program
+        super().__init__(data_dir, settings={"PORT": str(self.port)} | settings)
 
-    def start(self):
-        self.broker = Broker(self.directory, settings=self._settings, program=self._program, log=self.log)
-
-    def kill(self):
-        self.broker.kill()
+    def start(self, program=None):
+        super().start(program or self.program)
 
     def send(self, method, target, body=None):
         """The status and the body of the answer."""
@@ -97,33 +92,6 @@ class Node:
     def metric(self, name):
         _, text = self.send("GET", "/metrics/prometheus")
         return float(re.search(rf"^{name} (\S+)$", text.decode(), re.MULTILINE)[1])
-
-
-class Site:
-    """A store, which is SQLite unless there is a URL, with the brokers that were started on it."""
-
-    def __init__(self, directory, url=None):
-        self.directory, self.url, self.nodes = directory, url, []
-
-    def start(self, program=None, **settings):
-        database = {"DATABASE_URL": self.url} if self.url else {}
-        self.nodes.append(Node(self.directory / f"node-{len(self.nodes)}", database | settings, program))
-        return self.nodes[-1]
-
-    def sql(self, statements):
-        """Runs statements, in which `@` stands for the schema. On SQLite, the broker has to be stopped."""
-        if self.url:
-            command = ["psql", "-qXAt", self.url, "-c", "SET client_min_messages = error", "-c", statements.replace("@", "queen.")]
-            return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
-        with contextlib.closing(sqlite3.connect(self.nodes[0].directory / "queen.db")) as connection:
-            connection.executescript(statements.replace("@", ""))
-        return None
-
-    def close(self):
-        for node in self.nodes:
-            node.kill()
-            # pytest shows the output only for tests that fail.
-            print("".join(node.log))
 
 
 def assert_as_promised(messages, promises):

@@ -9,6 +9,7 @@ import uuid
 
 import pytest
 from conftest import TIMEOUT_S, eventually
+from deployment import Deployment
 from raw_http import ask, connect, send
 from spool_node import SpoolNode
 from users import USERS, Operator
@@ -108,11 +109,8 @@ FORMS = {
 
 @pytest.fixture
 def start(tmp_path):
-    nodes = []
-    yield lambda **settings: nodes.append(SpoolNode(tmp_path / str(len(nodes)), **settings)) or nodes[-1]
-    for node in nodes:
-        node.kill()
-        assert not [line for line in node.log if "panicked" in line]
+    with Deployment(SpoolNode, tmp_path / "started") as deployment:
+        yield deployment.start
 
 
 def test_all_forms_store_the_same_messages_and_pops_stay_json(store, start):

@@ -286,12 +286,12 @@ def test_retry_delay_does_not_grow_and_backoff_wins_over_it(start_node, time_fac
 
 @pytest.mark.full
 def test_the_release_before_users_stores_no_delay_of_a_second_and_its_write_ends_a_delay(job_store):
-    older = job_store.start(os.environ["QUEEN_BEFORE_USERS_BIN"], QUEEN_STORE_FEATURES="none")
-    jobs = Jobs(older.broker.url)
+    older = job_store.start(program=os.environ["QUEEN_BEFORE_USERS_BIN"], QUEEN_STORE_FEATURES="none")
+    jobs = Jobs(older.url)
 
     def replace(program):
-        older.broker.stop()
-        older._program, older._settings = program, older._settings | SWITCH
+        older.stop()
+        older.program, older.settings = program, older.settings | SWITCH
         older.start()
 
     jobs.configure(retryDelay=1000)

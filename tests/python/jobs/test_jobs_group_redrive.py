@@ -12,7 +12,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from command import Cli
 from confluent_kafka import Consumer, KafkaError, TopicPartition
-from conftest import TIMEOUT_S, eventually, eventually_async, fresh_database
+from conftest import TIMEOUT_S, eventually, eventually_async
+from deployment import deployed
 from encrypted_queues import KEY, NEW_KEY, OLD_ID, OLD_KEY, PREVIOUS, ids_in_use, messages
 from kafka_batches import Record, batch
 from kafka_compaction import HELD, read, release
@@ -24,7 +25,7 @@ from kafka_wire import ok
 from rembus_link import OK, PUBLICATION, Link
 from store_features import OFF, ROUTE
 from tier_checks import text_noise
-from tier_site import Site
+from tier_site import TierSite
 
 GROUPLESS = "__QUEUE_MODE__"
 
@@ -90,15 +91,8 @@ class Queue:
 @pytest.fixture(scope="module", params=["sqlite", "postgres"])
 def nodes(request, tmp_path_factory):
     """The broker that is written to, and the one that is read."""
-    with contextlib.ExitStack() as stack:
-        settings, nodes = {"RETENTION_INTERVAL_MS": "200"}, []
-        if request.param == "postgres":
-            settings["DATABASE_URL"] = stack.enter_context(fresh_database())
-        for _ in range(2 if request.param == "postgres" else 1):
-            nodes.append(Node(tmp_path_factory.mktemp("node"), **settings))
-            stack.callback(nodes[-1].kill)
-        yield nodes[0], nodes[-1]
-    assert not [line for node in nodes for line in node.log if "panicked" in line]
+    with deployed(Node, request.param, tmp_path_factory, RETENTION_INTERVAL_MS="200") as deployment:
+        yield deployment.start_pair()
 
 
 @pytest.fixture
@@ -152,9 +146,7 @@ def test_a_fetch_passes_the_holes(mixed):
 @pytest.mark.parametrize("has_facade", [False, True], ids=["shards", "facade"])
 def test_kafkas_consumers_pass_the_holes_and_reach_the_end(mixed, has_facade):
     with contextlib.ExitStack() as stack:
-        server = Facade(mixed.reader.url) if has_facade else mixed.reader
-        if has_facade:
-            stack.callback(server.kill)
+        server = stack.enter_context(Facade(mixed.reader.url)) if has_facade else mixed.reader
         for isolation in COMMITTED, UNCOMMITTED:
             assert list(read(server.connect(), mixed.name, isolation)) == [0, 2]
         settings = {"bootstrap.servers": server.address, "group.id": new_name(), "enable.partition.eof": True}
@@ -308,7 +300,7 @@ def test_the_message_is_encrypted_and_stays_with_its_group_after_a_change_of_key
     assert queue.redrive("billing") == 1
     for previous in OLD_KEY, "":
         assert node.stop() == 0
-        node._settings |= {KEY: NEW_KEY, PREVIOUS: previous}
+        node.settings |= {KEY: NEW_KEY, PREVIOUS: previous}
         node.restart()
         eventually("the old key to go", lambda: OLD_ID not in ids_in_use(node))
     assert messages(node, queue.name) == 2 * [("job", True)]
@@ -316,7 +308,7 @@ def test_the_message_is_encrypted_and_stays_with_its_group_after_a_change_of_key
 
 
 def test_the_message_stays_with_its_group_in_a_bucket(store, tmp_path):
-    with Site(tmp_path, store.get("DATABASE_URL")) as site:
+    with TierSite(tmp_path, store.get("DATABASE_URL")) as site:
         queue = Queue(site.start())
         queue.push(*text_noise(1))
         queue.bury("billing")

@@ -171,8 +171,7 @@ def test_the_spool_keeps_them_and_they_are_encrypted_wherever_the_payload_is(tmp
     def files_with_secret():
         return [path for path in tmp_path.rglob("*") if path.is_file() and secret["token"].encode() in path.read_bytes()]
 
-    node = SpoolNode(tmp_path, **{encrypted_queues.KEY: encrypted_queues.OLD_KEY})
-    try:
+    with SpoolNode(tmp_path, **{encrypted_queues.KEY: encrypted_queues.OLD_KEY}) as node:
         encrypted_queues.configure(node)
         push(node, item(headers=secret))
         settle(node, node.pop("wait=true")[0], "dlq")
@@ -186,8 +185,6 @@ def test_the_spool_keeps_them_and_they_are_encrypted_wherever_the_payload_is(tmp
         push(node, item(queue="open", headers=secret))
         node.stop()
         assert files_with_secret(), "this test would not find them"
-    finally:
-        node.kill()
 
 
 def test_they_count_for_the_limits_of_tenants_clients_bodies_and_fetches(start_node):

@@ -75,7 +75,7 @@ async def test_the_published_worker_runs_slow_jobs_once(broker):
 
 def test_expired_leases_are_counted_by_queue(job_store):
     node = job_store.start()
-    jobs = Jobs(node.broker.url)
+    jobs = Jobs(node.url)
     jobs.push("a")
     jobs.ack(*jobs.pop(), "retry")
     jobs.pop(leaseSeconds=1)

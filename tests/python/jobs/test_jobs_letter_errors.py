@@ -59,9 +59,9 @@ def with_copies(site, count, error, offset="n"):
     jobs = start(site)
     jobs.push("a")
     give_up(jobs, lambda _: "original")
-    site.nodes[0].broker.stop()
-    new_id = "lpad(n::text, 32, '0')::uuid" if site.url else "CAST(printf('%016d', n) AS BLOB)"
-    error = f"convert_to({error}, 'UTF8')" if site.url else error
+    site.nodes[0].stop()
+    new_id = "lpad(n::text, 32, '0')::uuid" if site.database else "CAST(printf('%016d', n) AS BLOB)"
+    error = f"convert_to({error}, 'UTF8')" if site.database else error
     site.sql(f"""
         WITH RECURSIVE numbers (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM numbers WHERE n < {count})
         INSERT INTO @dead_letter (id, partition_id, at_offset, group_name, transaction_id, error, retries, record, failed_us)
@@ -95,7 +95,7 @@ def test_the_letters_of_one_error_are_counted_and_put_back_in_order(job_store):
 
 
 def test_long_errors_that_begin_alike_stay_apart(job_store):
-    long = "repeat('€', 700000)" if job_store.url else "replace(hex(zeroblob(350000)), '0', '€')"
+    long = "repeat('€', 700000)" if job_store.database else "replace(hex(zeroblob(350000)), '0', '€')"
     jobs = with_copies(job_store, 3, f"{long} || (n / 2)", offset="1 + n / 2")
     first, second = (id_of("€" * 700_000 + end) for end in "01")
     assert counts(jobs, by="errorId") == {first: 1, second: 2}
@@ -121,7 +121,7 @@ def test_a_redrive_ends_although_its_messages_fail_again(job_store):
 def test_redrives_at_once_push_each_message_once(job_store):
     # With three letters for each message, the first step of 500 ends between those of offset 167.
     jobs = with_copies(job_store, 600, "'error ' || ((n + 2) / 3 % 2)", offset="(n + 2) / 3")
-    brokers = [jobs, start(job_store) if job_store.url else jobs]
+    brokers = [jobs, start(job_store) if job_store.database else jobs]
     with ThreadPoolExecutor(4) as pool:
         assert sum(pool.map(lambda at: redrive(at, error="error 1"), brokers * 2)) == 300
     assert (jobs.pending(), counts(jobs)) == (100, {"error 0": 300})
@@ -154,7 +154,7 @@ def test_a_filter_that_cannot_be_applied_is_refused(broker):
 @pytest.mark.parametrize("count, error_bytes", [(MILLION, 40), (5000, 100_000)], ids=["many", "long"])
 def test_counting_takes_little_memory_and_lets_pushes_pass(job_store, count, error_bytes):
     jobs = with_copies(job_store, count, f"CASE WHEN n % 10 = 0 THEN 'timeout' ELSE '{'x' * error_bytes}' || n END")
-    status, beside = Path(f"/proc/{job_store.nodes[0].broker._process.pid}/status"), jobs.of("beside")
+    status, beside = Path(f"/proc/{job_store.nodes[0].pid}/status"), jobs.of("beside")
 
     def heap_mib():
         return int(re.search(r"RssAnon:\s+(\d+)", status.read_text())[1]) // 1024

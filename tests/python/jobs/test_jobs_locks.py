@@ -16,10 +16,11 @@ import pytest
 from conftest import TIMEOUT_S, eventually, fresh_database
 from credentials import SECRET, TENANTS, token
 from holding_proxy import HoldingProxy
-from kafka_cluster import query
 from lock_clients import Api, brokers
 from outages import outage
 from users import USERS, Caller, Operator
+
+from perf.lib.harness.postgres import query
 
 LONG = {"ttlSeconds": 600}
 WAIT = {"maxWaitMs": 300_000, **LONG}
@@ -256,7 +257,7 @@ def test_a_grant_for_a_closed_connection_is_taken_back_unless_its_retry_has_got_
 
 
 def test_only_the_first_in_line_asks_the_store_and_a_release_here_does_not_wait_for_that(database, name):
-    with contextlib.closing(HoldingProxy(database)) as proxy, brokers(DATABASE_URL=proxy.url) as [node]:
+    with HoldingProxy(database) as proxy, brokers(DATABASE_URL=proxy.url) as [node]:
         api = Api(node.url)
         permit = api.lock("acquire", name, **LONG)
         started, reads = time.monotonic(), proxy.watch(f"{name}#0".encode())

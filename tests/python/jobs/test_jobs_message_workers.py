@@ -27,10 +27,10 @@ def short_or_long(name, short, long):
 
 
 def stored_number(site, query):
-    if site.url:
+    if site.database:
         return int(site.sql(query))
-    site.nodes[0].broker.stop()
-    with contextlib.closing(sqlite3.connect(site.nodes[0].directory / "queen.db")) as database:
+    site.nodes[0].stop()
+    with contextlib.closing(sqlite3.connect(site.nodes[0].data_dir / "queen.db")) as database:
         return database.execute(query.replace("@", "")).fetchone()[0]
 
 
@@ -224,9 +224,9 @@ def test_no_job_vanishes_or_returns_after_its_ack_while_the_broker_is_killed(job
 
 @pytest.mark.full
 def test_a_thousand_full_partitions_fit_into_256_mib(job_store, tmp_path, record_property):
-    node = job_store.start(limited_program(tmp_path, 256))
+    node = job_store.start(program=limited_program(tmp_path, 256))
     # Delays of different lengths cannot be stored as one range.
-    jobs = Parallel(node.broker.url).create(backoffMs=24 * HOUR_MS, backoffJitterPercent=50)
+    jobs = Parallel(node.url).create(backoffMs=24 * HOUR_MS, backoffJitterPercent=50)
 
     def fill(first):
         for partition in map(str, range(first, 1000, 4)):
@@ -239,7 +239,7 @@ def test_a_thousand_full_partitions_fit_into_256_mib(job_store, tmp_path, record
         for route in "consumer-groups", f"consumer-groups/{GROUP}", f"messages?queue={QUEUE}":
             jobs.ok("GET", route)
         assert jobs.unfinished() == (0, 1000 * BOUND, 0)
-        record_property("peak MiB", peak_memory_mib(node.broker._process.pid))
+        record_property("peak MiB", peak_memory_mib(node.pid))
         node.kill()
         node.start()
     jobs.remove_below(BOUND)

@@ -12,7 +12,8 @@ import time
 import pytest
 import stream_runner
 from conftest import connect, eventually, eventually_async
-from timer_site import Site
+from deployment import Deployment
+from timer_site import TimerNode
 from users import Caller
 
 PARTITIONS = 20
@@ -22,7 +23,7 @@ class Runner:
     """A process with a runner, which is started again if it has ended because its broker was away."""
 
     def __init__(self, node, idle_flush_ms):
-        self._command = [sys.executable, stream_runner.__file__, node.broker.url, str(idle_flush_ms)]
+        self._command = [sys.executable, stream_runner.__file__, node.url, str(idle_flush_ms)]
         self._process = subprocess.Popen(self._command)
 
     def start(self):
@@ -75,7 +76,7 @@ class Counting:
 
 @contextlib.contextmanager
 def counting(site, brokers, idle_flush_ms):
-    with contextlib.closing(site):
+    with site:
         nodes, runners = [site.start() for _ in range(brokers)], []
         try:
             events = Counting(nodes[0], runners)
@@ -88,7 +89,7 @@ def counting(site, brokers, idle_flush_ms):
 
 @pytest.mark.parametrize("store", ["sqlite", "postgres"])
 def test_a_stream_counts_every_message_once_while_its_broker_is_killed(store, request, tmp_path):
-    site = Site(tmp_path, request.getfixturevalue("database") if store == "postgres" else None)
+    site = Deployment(TimerNode, tmp_path, request.getfixturevalue("database") if store == "postgres" else None)
     with counting(site, brokers=1, idle_flush_ms=300) as events:
         for _ in range(2):
             events.work(0)
@@ -99,7 +100,7 @@ def test_a_stream_counts_every_message_once_while_its_broker_is_killed(store, re
 
 @pytest.mark.full
 def test_two_runners_count_every_message_once_while_they_and_their_brokers_are_killed(database, tmp_path):
-    site = Site(tmp_path, database)
+    site = Deployment(TimerNode, tmp_path, database)
     # This client's idle flush takes no lease, and so may overtake a cycle of the other runner.
     with counting(site, brokers=2, idle_flush_ms=0) as events:
         for victim in itertools.islice(itertools.cycle([*site.nodes, *events.runners]), 20):

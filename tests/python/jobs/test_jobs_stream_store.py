@@ -9,21 +9,22 @@ import pytest
 from backups import backed_up
 from conftest import TIMEOUT_S, eventually
 from credentials import SECRET, TENANTS, token
+from deployment import Deployment
 from encrypted_queues import KEY, NEW_KEY, OLD_ID, OLD_KEY, PREVIOUS, ids_in_use
 from stream_queries import ROOT, Query, ack_of, delete, upsert
-from timer_site import Site
+from timer_site import TimerNode
 from users import USERS, Caller, Operator
 
 
 @pytest.fixture
 def sqlite(tmp_path):
-    with contextlib.closing(Site(tmp_path)) as site:
+    with Deployment(TimerNode, tmp_path) as site:
         yield site
 
 
 @pytest.fixture
 def postgres(tmp_path, database):
-    with contextlib.closing(Site(tmp_path, database)) as site:
+    with Deployment(TimerNode, tmp_path, database) as site:
         yield site
 
 
@@ -33,20 +34,20 @@ def site(request):
 
 
 def anybody(node, tenant=None):
-    return Caller(node.broker.url, None, tenant)
+    return Caller(node.url, None, tenant)
 
 
 def stored_values(site):
     """The values of all state as the database has them."""
-    if site.url:
+    if site.database:
         return [bytes.fromhex(line) for line in site.sql("SELECT encode(value, 'hex') FROM @stream_state").split()]
-    with contextlib.closing(sqlite3.connect(site.nodes[0].directory / "queen.db", TIMEOUT_S)) as database:
+    with contextlib.closing(sqlite3.connect(site.nodes[0].data_dir / "queen.db", TIMEOUT_S)) as database:
         return [value for (value,) in database.execute("SELECT value FROM stream_state")]
 
 
 def restart(node, **settings):
     node.kill()
-    node._settings |= settings
+    node.settings |= settings
     node.start()
 
 
@@ -118,7 +119,7 @@ def test_state_counts_toward_the_byte_rate_of_its_tenant(sqlite):
 
 
 def test_a_runner_needs_read_on_its_source_and_its_group_and_write_on_its_sink(sqlite):
-    operator = Operator(sqlite.start(**USERS).broker.url)
+    operator = Operator(sqlite.start(**USERS).url)
     query, secret = Query(operator, "q"), Query(operator, "secret")
     partition, hidden = query.partition(), secret.partition()
     for owner in partition, hidden:
@@ -155,7 +156,7 @@ def test_a_runner_needs_read_on_its_source_and_its_group_and_write_on_its_sink(s
 
 
 def test_a_token_that_only_reads_sees_state_and_changes_none(sqlite):
-    url = sqlite.start(JWT_ENABLED="true", JWT_SECRET=SECRET).broker.url
+    url = sqlite.start(JWT_ENABLED="true", JWT_SECRET=SECRET).url
     query = Query(Caller(url, token(role="read-write")), "q")
     named = {"partition_id": query.partition()}
     asked = [("state/get", named), ("state/partitions", {}), ("cycle", named), ("claim", {"partition_ids": []})]
@@ -189,7 +190,7 @@ def test_a_change_of_key_moves_old_state_whether_it_was_plain_or_encrypted(site)
     query.cycle(partition, *(upsert(*row) for row in list(rows.items())[550:]))
     restart(node, **{KEY: NEW_KEY, PREVIOUS: OLD_KEY})
     assert query.state(partition) == rows
-    eventually("the end of the old key", lambda: OLD_ID not in ids_in_use(node.broker))
+    eventually("the end of the old key", lambda: OLD_ID not in ids_in_use(node))
     assert b"classified" not in b"".join(stored_values(site))
     restart(node, **{PREVIOUS: ""})
     assert query.state(partition) == rows
@@ -201,10 +202,10 @@ def test_a_restore_brings_back_the_state_together_with_its_cursor(sqlite, tmp_pa
     partition = query.partition()
     query.cycle(partition, upsert("sum", 0))
     query.push(5)
-    backed_up(node.directory, tmp_path / "backup")
+    backed_up(node.data_dir, tmp_path / "backup")
     query.cycle(partition, upsert("sum", 5), ack=ack_of(query.pop()))
-    node.broker.stop()
+    node.stop()
     command = [os.environ["QUEEN_BIN"], "restore", tmp_path / "backup", "--yes"]
-    subprocess.run(command, env={"QUEEN_DATA_DIR": node.directory}, check=True, timeout=TIMEOUT_S)
+    subprocess.run(command, env={"QUEEN_DATA_DIR": node.data_dir}, check=True, timeout=TIMEOUT_S)
     node.start()
     assert (query.state(partition), [message["data"] for message in query.pop()]) == ({"sum": 0}, [5])

@@ -1,14 +1,14 @@
 """The routes of streams: queries, state, cycles and claims, on both databases."""
 
-import contextlib
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from conftest import eventually, fresh_database
+from conftest import eventually
+from deployment import deployed
 from stream_queries import ROOT, Query, ack_of, delete, upsert
-from timer_site import Site, millisecond_of
+from timer_site import TimerNode, millisecond_of
 from users import Caller
 
 NO_ID = str(uuid.UUID(int=1))
@@ -18,11 +18,8 @@ MIB = 1 << 20
 @pytest.fixture(scope="module", params=["sqlite", "postgres"])
 def brokers(request, tmp_path_factory):
     """Callers of two brokers on PostgreSQL, or twice of the one on SQLite."""
-    with contextlib.ExitStack() as stack:
-        url = stack.enter_context(fresh_database()) if request.param == "postgres" else None
-        site = stack.enter_context(contextlib.closing(Site(tmp_path_factory.mktemp("streams"), url)))
-        nodes = [site.start() for _ in range(2 if url else 1)]
-        yield [Caller(node.broker.url, None) for node in (nodes[0], nodes[-1])]
+    with deployed(TimerNode, request.param, tmp_path_factory) as deployment:
+        yield [Caller(node.url, None) for node in deployment.start_pair()]
 
 
 @pytest.fixture

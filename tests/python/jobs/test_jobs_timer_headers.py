@@ -61,11 +61,11 @@ def test_the_headers_of_a_timer_are_encrypted_and_follow_a_change_of_key(start_n
     jobs.configure(encryptionEnabled=True)
     jobs.ok("POST", "timers", [timer("late", HOUR_MS, headers={"secret": secret})])
     assert node.stop() == 0
-    assert not [file for file in node._data_dir.rglob("*") if file.is_file() and secret.encode() in file.read_bytes()]
-    node._settings |= {KEY: NEW_KEY, f"{KEY}_PREVIOUS": OLD_KEY}
+    assert not [file for file in node.data_dir.rglob("*") if file.is_file() and secret.encode() in file.read_bytes()]
+    node.settings |= {KEY: NEW_KEY, f"{KEY}_PREVIOUS": OLD_KEY}
     node.restart()
     eventually("the old key to go", lambda: OLD_ID not in ids_in_use(node))
-    del node._settings[f"{KEY}_PREVIOUS"]
+    del node.settings[f"{KEY}_PREVIOUS"]
     node.restart()
     peeked = jobs.ok("GET", f"timers/{QUEUE}/late")
     assert (peeked["headers"], peeked["encrypted"]) == ({"secret": secret}, True)

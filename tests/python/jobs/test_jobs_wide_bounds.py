@@ -1,41 +1,31 @@
 """`maxSize` on a queue with many idle partitions, which a count does not read again."""
 
-import contextlib
 import re
-import select
-import socket
-import socketserver
-import threading
 import time
-import urllib.parse
 
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 from job_site import GROUP, QUEUE, SWITCH, Jobs
 
+from perf.lib.harness.relay import DatabaseProxy
 
-class Relay(socketserver.BaseRequestHandler):
+
+class RecordingProxy(DatabaseProxy):
     """Keeps what the database answers."""
 
-    def handle(self):
-        with contextlib.suppress(OSError), socket.create_connection(self.server.database) as database:
-            peers = {database: self.request, self.request: database}
-            for peer in peers:
-                peer.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            while data := (source := select.select(list(peers), [], [])[0][0]).recv(1 << 16):
-                self.server.answers += [data] if source is database else []
-                peers[source].sendall(data)
+    def __init__(self, url):
+        self.answers = []
+        super().__init__(url + "?sslmode=disable")
+
+    def send_response(self, connection, data):
+        self.answers.append(data)
+        super().send_response(connection, data)
 
 
 @pytest.fixture
 def relay(database):
-    url = urllib.parse.urlsplit(database)
-    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Relay) as server:
-        server.daemon_threads, server.database, server.answers = True, (url.hostname, url.port), []
-        server.url = url._replace(query="sslmode=disable").geturl().replace(f":{url.port}", f":{server.server_address[1]}")
-        threading.Thread(target=server.serve_forever, args=[0.05], daemon=True).start()
-        yield server
-        server.shutdown()
+    with RecordingProxy(database) as proxy:
+        yield proxy
 
 
 def consumed(jobs, partitions, prefix=""):

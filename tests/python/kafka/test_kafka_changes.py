@@ -2,9 +2,10 @@
 
 from conftest import eventually
 from kafka_batches import batch
-from kafka_cluster import query
 from kafka_retention import pair  # noqa: F401
 from kafka_wire import EARLIEST, TOPIC, Code, ok
+
+from perf.lib.harness.postgres import query
 
 KAFKA_STORAGE_ERROR = 56
 WIDTH = 8

@@ -353,7 +353,7 @@ def test_files_are_freed_and_a_size_limit_counts_what_is_left(start_node):
         write(wire, *(Record(random.randbytes(value_bytes), b"%d" % (at % 3)) for at in range(100)))
         release(wire)
         wait_for_removal(node, total - 3)
-        files = node._data_dir / "bodies"
+        files = node.data_dir / "bodies"
         eventually("few files", lambda files=files: len(list(files.iterdir())) <= 4)
     assert read(wire)[0] == put("first", "stays")
 

@@ -7,11 +7,11 @@ import pytest
 from conftest import eventually
 from kafka_batches import TIME_MS
 from kafka_clients import PROGRAMS, with_clients
-from kafka_cluster import query
 from kafka_epochs import FENCED_LEADER_EPOCH, end_of, fetch, lose, records
 from kafka_wire import EARLIEST, LATEST, TOPIC, Code, Wire, metadata_request, ok, request
 
 from perf.lib.apache_kafka import ApacheKafka
+from perf.lib.harness.postgres import query
 
 
 def ten_records(wire):

@@ -3,27 +3,22 @@
 import contextlib
 
 from confluent_kafka import Producer
-from conftest import TIMEOUT_S, eventually, free_ports
+from conftest import TIMEOUT_S, eventually
 from holding_proxy import HoldingProxy
 from kafka_batches import values
 from kafka_cluster import OWNER, cluster_settings, wait_for_coordinator
 from kafka_groups import Group
 from kafka_wire import TOPIC, ok
 
+from perf.lib.harness.broker import mesh_settings
+
 # This lease outlasts every wait of a test.
 LONG_LEASE = {"QUEEN_KAFKA_CLUSTER_TTL_MS": "120000"}
 
 
 def start_pair(start_node, urls, **settings):
-    ports = dict(zip((1, OWNER), free_ports(2), strict=True))
-    mesh = {
-        "QUEEN_SYNC_SECRET": "what both of them know", "QUEEN_MESH_BIND_ADDR": "127.0.0.1",
-        "QUEEN_MESH_PEERS": ",".join(f"127.0.0.1:{port}" for port in ports.values()), **settings,
-    }
-    nodes = {
-        n: start_node(**cluster_settings(url, n) | mesh, QUEEN_SERVER_ID=f"queen-{n}", QUEEN_MESH_PORT=str(ports[n]))
-        for n, url in zip(ports, urls, strict=True)
-    }
+    members = zip((1, OWNER), urls, mesh_settings(["queen-1", f"queen-{OWNER}"], lists_itself=True), strict=True)
+    nodes = {n: start_node(**cluster_settings(url, n) | mesh | settings) for n, url, mesh in members}
     eventually("a mesh", lambda: all(len(node.get("/status")["mesh"]["members"]) == 2 for node in nodes.values()))
     ok(wait_for_coordinator(nodes).wire.create(width=2))
     return nodes
@@ -68,7 +63,7 @@ def is_served(node):
 
 
 def test_a_broker_without_its_database_sends_clients_away_only_while_another_has_it(database, start_node):
-    with contextlib.closing(HoldingProxy(database)) as first, contextlib.closing(HoldingProxy(database)) as second:
+    with HoldingProxy(database) as first, HoldingProxy(database) as second:
         nodes = start_pair(start_node, [first.url, second.url])
         producer = start_producer(nodes[OWNER])
         second.close()

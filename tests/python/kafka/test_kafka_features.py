@@ -11,11 +11,14 @@ import urllib.parse
 
 import pytest
 from confluent_kafka import Producer
-from conftest import TIMEOUT_S, Broker, eventually
-from kafka_cluster import query
-from kafka_node import Node
+from conftest import TIMEOUT_S, eventually
+from deployment import Deployment
+from kafka_node import HttpNode, Node
 from kafka_wire import TOPIC, Code, ok, request, retried
-from store_features import OFF, ROUTE, logged, pooled  # noqa: F401
+from store_features import OFF, ROUTE, pooled  # noqa: F401
+
+from perf.lib.harness.children import Failed
+from perf.lib.harness.postgres import query
 
 FEATURE = "kafka-transactions"
 ENABLE = {"enable": [FEATURE]}
@@ -44,7 +47,7 @@ def test_a_feature_is_turned_on_once_for_good_and_works_at_once(start_node, stor
     node = start_node(**OFF, **store)
     assert not is_on(node) and init_producer(node) == REFUSED
     assert node.get("/status")["features"].items() >= {FEATURE: False, "bodiesApart": False}.items()
-    assert "curl -X PUT" in logged(node, f"the store feature {FEATURE} is off")[0]
+    assert "curl -X PUT" in node.logged(f"the store feature {FEATURE} is off")[0]
     assert put(node, {"enable": []})[0] == 200 and not is_on(node)
     # The second broker can only be told by the database.
     other = start_node(**store) if store else node
@@ -54,10 +57,10 @@ def test_a_feature_is_turned_on_once_for_good_and_works_at_once(start_node, stor
     assert [(status, body["features"][0]["enabled"]) for status, body in answers] == [(200, True)] * 3
     assert init_producer(other) == 0
     assert other.metric("queen_store_feature_enabled") == 1
-    logged(node, "features_change")
+    node.logged("features_change")
     node.restart()
     assert is_on(node) and init_producer(node) == 0
-    logged(node, "features of the store stay on")
+    node.logged("features of the store stay on")
 
 
 def test_wrong_requests_and_settings_name_their_fault(start_node, boot_error):
@@ -108,12 +111,12 @@ def test_on_postgresql_a_feature_waits_for_older_brokers_and_then_stops_them(sta
         assert [status for status, _ in pool.map(put, nodes[:2])] == [200, 200]
     assert query(database, "SELECT version FROM queen.state") == "1003"
     eventually("the third broker to learn of it", lambda: nodes[2].get("/status")["features"][FEATURE])
-    with pytest.raises(subprocess.CalledProcessError):
+    with pytest.raises(Failed):
         query(f"{database}?application_name=queen%20commit", "UPDATE queen.lane SET closed = closed")
     query(database, "UPDATE queen.lane SET closed = closed; INSERT INTO queen.feature VALUES ('time-travel')")
     assert 'does not know ("time-travel")' in boot_error(DATABASE_URL=database)
     assert put(nodes[0])[0] == 503
-    logged(nodes[0], "time-travel")
+    nodes[0].logged("time-travel")
 
 
 def test_the_reports_count_open_committed_and_aborted_transactions(start_node):
@@ -140,17 +143,8 @@ def test_the_reports_count_open_committed_and_aborted_transactions(start_node):
 @pytest.fixture
 def start_older(tmp_path):
     """Starts brokers of an earlier release."""
-    brokers = []
-
-    def start(database):
-        settings = {"DATABASE_URL": database}
-        brokers.append(Broker(tmp_path / f"older-{len(brokers)}", settings=settings, program=os.environ["QUEEN_OLDER_BIN"]))
-        return brokers[-1]
-
-    yield start
-    for broker in brokers:
-        broker.kill()
-        print("".join(broker.log))
+    with Deployment(HttpNode, tmp_path / "older") as deployment:
+        yield lambda database: deployment.start(program=os.environ["QUEEN_OLDER_BIN"], DATABASE_URL=database)
 
 
 def pop(broker):

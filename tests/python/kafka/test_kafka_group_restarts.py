@@ -6,13 +6,15 @@ import time
 
 import pytest
 from conftest import eventually
-from kafka_cluster import CLUSTER_WIDTH, OWNER, patient_settings, query, wait_for_coordinator, without
+from kafka_cluster import CLUSTER_WIDTH, OWNER, patient_settings, wait_for_coordinator, without
 from kafka_consumers import append_numbers, wait_for_shares
 from kafka_group_servers import GROUPS, new_group, servers, terminate
 from kafka_groups import ASSIGNMENT, Group
 from kafka_node import Node
 from kafka_wire import Code, ok
 from outages import outage
+
+from perf.lib.harness.postgres import query
 
 UNKNOWN, REBALANCING = Code.UNKNOWN_MEMBER_ID, Code.REBALANCE_IN_PROGRESS
 # librdkafka's names for why a commit has to be repeated, or had nothing to say.
@@ -147,8 +149,7 @@ def test_a_rebalance_that_a_restart_interrupts_goes_on_and_uses_no_generation_tw
 def test_requests_that_come_together_wait_for_the_load_on_any_number_of_shards(tmp_path):
     cores, members = sorted(os.sched_getaffinity(0)), []
     for cpus in cores[:2], cores[:1], cores[:2]:
-        node = Node(tmp_path, QUEEN_DATA_CPUS=",".join(map(str, cpus)))
-        try:
+        with Node(tmp_path, QUEEN_DATA_CPUS=",".join(map(str, cpus))) as node:
             node.connect().create()
             members = members or [Group(node.connect(), f"group-{number}").enter() for number in range(8)]
             senders = [sender for one in members for sender in (at(node, one), Group(node.connect(), one.name))]
@@ -157,8 +158,6 @@ def test_requests_that_come_together_wait_for_the_load_on_any_number_of_shards(t
                 sender.send_commit({0: 0})
             codes = [sender.receive_commit().error_code for sender in senders]
             assert codes == [0 if sender.member_id else UNKNOWN for sender in senders]
-        finally:
-            node.kill()
 
 
 @pytest.mark.full

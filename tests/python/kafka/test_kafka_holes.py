@@ -13,7 +13,8 @@ from datetime import datetime
 import pytest
 from confluent_kafka import Consumer, KafkaError, TopicPartition
 from confluent_kafka import Producer as ConfluentProducer
-from conftest import TIMEOUT_S, eventually, eventually_async, fresh_database
+from conftest import TIMEOUT_S, eventually, eventually_async
+from deployment import deployed
 from kafka.record import MemoryRecords
 from kafka_batches import CONTROL, TIME_MS, Record, batch
 from kafka_clients import Client, with_clients
@@ -121,15 +122,9 @@ class Topic:
 @pytest.fixture(scope="module", params=["sqlite", pytest.param("postgres", marks=pytest.mark.full)])
 def servers(request, tmp_path_factory):
     """The broker that is written to, the one that is read, and the settings of their database."""
-    with contextlib.ExitStack() as stack:
-        store, nodes = {}, []
-        if request.param == "postgres":
-            store["DATABASE_URL"] = stack.enter_context(fresh_database())
-        for _ in range(2 if store else 1):
-            nodes.append(Node(tmp_path_factory.mktemp("node"), **store))
-            stack.callback(nodes[-1].kill)
-        yield nodes[0], nodes[-1], store
-    assert not [line for node in nodes for line in node.log if "panicked" in line or " lost " in line]
+    with deployed(Node, request.param, tmp_path_factory) as deployment:
+        yield *deployment.start_pair(), deployment.settings
+    assert not [line for node in deployment.nodes for line in node.log if " lost " in line]
 
 
 @pytest.fixture(scope="module")
@@ -226,11 +221,8 @@ async def test_a_durable_subscriber_gets_and_acknowledges_what_is_left(thinned):
 
 
 def test_the_facade_takes_a_consumer_through_the_holes(thinned):
-    facade = Facade(thinned.reader.url)
-    try:
+    with Facade(thinned.reader.url) as facade:
         assert read(facade.connect(), thinned.name) == read(thinned.reader.connect(), thinned.name)
-    finally:
-        facade.kill()
 
 
 @pytest.mark.parametrize("isolation", ["read_committed", "read_uncommitted"])

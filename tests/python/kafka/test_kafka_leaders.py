@@ -4,10 +4,12 @@ from collections import Counter
 
 import pytest
 from conftest import eventually
-from kafka_cluster import OWNER, patient_settings, query, wait_for_coordinator, without
+from kafka_cluster import OWNER, patient_settings, wait_for_coordinator, without
 from kafka_groups import Group
 from kafka_keys import NAMESPACE, put
 from kafka_wire import metadata_request, new_topic, ok, request
+
+from perf.lib.harness.postgres import query
 
 TOPICS = {f"topic-{number}": 9 if number % 2 else 3 for number in range(20)}
 FACADE = {"QUEEN_TOKEN": "any", "QUEEN_KAFKA_CLUSTER_HEARTBEAT_MS": "500", "QUEEN_KAFKA_CLUSTER_TTL_MS": "120000"}

@@ -261,7 +261,7 @@ def test_the_default_retention_is_written_into_new_topics_only(start_node):
     assert [start_of(wire, topic) for topic in topics] == [0, 0, 0, 1, 1]
     assert wire.configs("", kind=BROKER_RESOURCE)["log.retention.ms"] == "1"
 
-    node._settings["QUEEN_KAFKA_DEFAULT_RETENTION_MS"] = "-1"
+    node.settings["QUEEN_KAFKA_DEFAULT_RETENTION_MS"] = "-1"
     node.restart()
     wire = node.connect()
     assert [wire.configs(topic)["retention.ms"] for topic in ("created", create(wire))] == ["1", "-1"]

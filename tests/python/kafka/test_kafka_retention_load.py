@@ -13,11 +13,11 @@ import pytest
 from conftest import eventually
 from kafka_batches import batch
 from kafka_clients import BUILT, JARS, QUICK_START
-from kafka_cluster import query
 from kafka_retention import create, run_sql
 from kafka_wire import EARLIEST, LATEST, TOPIC, Wire, ok, produce_request, produced
 
 from perf.lib.apache_kafka import VERSION
+from perf.lib.harness.postgres import query
 
 pytestmark = [pytest.mark.full, pytest.mark.early]
 

@@ -4,12 +4,25 @@ import concurrent.futures
 import time
 
 from conftest import eventually
-from kafka_cluster import patient_settings, query, wait_for_coordinator
+from kafka_cluster import patient_settings, wait_for_coordinator
 from kafka_consumer_protocol import Member
 from kafka_groups import Group
-from kafka_rights import ALL, CLUSTER, DESCRIBE, DESCRIBE_CONFIGS, GROUP, SETTINGS, TOPIC, Rule, Site, list_resources
+from kafka_rights import (
+    ALL,
+    CLUSTER,
+    DESCRIBE,
+    DESCRIBE_CONFIGS,
+    GROUP,
+    SETTINGS,
+    TOPIC,
+    AclSessions,
+    Rule,
+    list_resources,
+)
 from kafka_shares import GROUP_RESOURCE, LIMIT, LOCK_MS, RESET, ShareGroup, Worker, call, parts
 from kafka_wire import BROKER_RESOURCE, TOPIC_RESOURCE, Code, ok, request, retried
+
+from perf.lib.harness.postgres import query
 
 POLICY_VIOLATION = 44
 
@@ -104,7 +117,7 @@ def test_offsets_that_are_not_set_follow_the_reset_config(start_node, store):
 
 
 def test_offsets_need_rights_on_their_topics_and_changes_are_audited(start_node):
-    site = Site(start_node(**SETTINGS))
+    site = AclSessions(start_node(**SETTINGS))
     group = ShareGroup(site.node, wire=site.admin).append(2)
     ok(parts(group.alter_offset(1))[0])
     group.wire, rules = site.user, [Rule(ALL, GROUP, group.name), Rule(DESCRIBE_CONFIGS, CLUSTER)]

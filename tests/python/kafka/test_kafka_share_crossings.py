@@ -11,7 +11,7 @@ from kafka_cluster import patient_settings, wait_for_coordinator
 from kafka_compaction import HELD, release
 from kafka_groups import Group
 from kafka_retention import HOUR_MS, delete_below
-from kafka_rights import ALL, GROUP, READ, SETTINGS, TOPIC, Rule, Site, add_rules
+from kafka_rights import ALL, GROUP, READ, SETTINGS, TOPIC, AclSessions, Rule, add_rules
 from kafka_shares import (
     ACCEPT,
     APIS,
@@ -175,7 +175,7 @@ def test_two_brokers_share_a_partition(start_node, database):
 
 
 def test_each_fetch_and_ack_needs_its_rights_and_a_session_belongs_to_its_user(start_node):
-    site = Site(start_node(**SETTINGS))
+    site = AclSessions(start_node(**SETTINGS))
     group = ShareGroup(site.node, wire=site.admin).append(3)
     of_group, of_topic = Rule(READ, GROUP, group.name), Rule(READ, TOPIC, group.topic)
     site.set_rules(of_group, of_topic)

@@ -6,7 +6,7 @@ import pytest
 from conftest import eventually
 from kafka_batches import batch
 from kafka_cluster import patient_settings, wait_for_coordinator
-from kafka_rights import GROUP, READ, SETTINGS, TOPIC, Rule, Site
+from kafka_rights import GROUP, READ, SETTINGS, TOPIC, AclSessions, Rule
 from kafka_shares import ACCEPT, LIMIT, REJECT, RELEASE, RESET, SHORT_LOCK, ShareGroup, Worker, acquired, parts
 from kafka_wire import Code, ok
 
@@ -146,7 +146,7 @@ def test_rejects_whose_dead_letters_take_several_writes_all_apply(start_node):
 @pytest.fixture
 def limited(start_node):
     """A site, and a member that may only read its group and its topic."""
-    site = Site(start_node(**SETTINGS))
+    site = AclSessions(start_node(**SETTINGS))
     group = ShareGroup(site.node, wire=site.admin)
     site.set_rules(Rule(READ, GROUP, group.name), Rule(READ, TOPIC, group.topic))
     return site, Worker(group, site.user).open()

@@ -12,11 +12,11 @@ import pytest
 from conftest import TIMEOUT_S, eventually
 from credentials import token
 from kafka_batches import batch
-from kafka_cluster import query
 from kafka_groups import Group
 from kafka_node import SASL, Oracle
 from kafka_wire import BROKER_RESOURCE, LATEST, TOPIC, Code, metadata_request, ok
 
+from perf.lib.harness.postgres import query
 from perf.lib.place import ROOT
 
 FLAG = {"flag_host": "localhost"}

@@ -10,13 +10,14 @@ import pytest
 from conftest import TIMEOUT_S, eventually
 from credentials import TENANTS, token
 from kafka_batches import batch
-from kafka_cluster import patient_settings, query, wait_for_coordinator
+from kafka_cluster import patient_settings, wait_for_coordinator
 from kafka_node import OPERATOR, SASL, WIDTH
 from kafka_transactions import COMMITTED, TRANSACTION_KEY, V1, V2, Brokers, Producer
 from kafka_wire import BROKER_RESOURCE, LATEST, RETRIED, TOPIC, Code, ok, produced, request, retried
 from outages import outage
 
 from perf.lib.apache_kafka import java
+from perf.lib.harness.postgres import query
 
 FORBIDDEN = Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
 EPOCH_MAX = 32_766

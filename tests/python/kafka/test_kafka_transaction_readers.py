@@ -13,7 +13,8 @@ from datetime import UTC, datetime
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
-from conftest import TIMEOUT_S, eventually, fresh_database
+from conftest import TIMEOUT_S, eventually
+from deployment import deployed
 from kafka.record import MemoryRecords
 from kafka_batches import TIME_MS, envelope
 from kafka_node import Node, new_name
@@ -144,17 +145,10 @@ def contents(answer):
 
 @pytest.fixture(scope="module", params=["sqlite", "postgres"])
 def brokers(request, tmp_path_factory):
-    with contextlib.ExitStack() as stack:
-        settings, nodes = {"RETENTION_INTERVAL_MS": "200"}, []
-        if request.param == "postgres":
-            settings["DATABASE_URL"] = stack.enter_context(fresh_database())
-        for _ in range(2 if request.param == "postgres" else 1):
-            nodes.append(Node(tmp_path_factory.mktemp("node"), **settings))
-            stack.callback(nodes[-1].kill)
-        brokers = Brokers(nodes[0], nodes[-1])
+    with deployed(Node, request.param, tmp_path_factory, RETENTION_INTERVAL_MS="200") as deployment:
+        brokers = Brokers(*deployment.start_pair())
         yield brokers
         brokers.producers.clear()
-    assert not [line for node in nodes for line in node.log if "panicked" in line]
 
 
 @pytest.fixture

@@ -7,7 +7,6 @@ import json
 import os
 import re
 import signal
-import socket
 import subprocess
 import threading
 import time
@@ -18,6 +17,9 @@ from command import Cli
 from conftest import TIMEOUT_S, Broker, eventually, free_ports
 from mesh_nodes import PATIENT
 
+from perf.lib.harness.broker import member_settings, peer_list
+from perf.lib.harness.relay import Relay
+
 IS_LONG = os.environ.get("QUEEN_TEST_LONG") == "1"
 RESTARTS = 30 if IS_LONG else 3
 # Each of three brokers owns two of them in the queue `presence`.
@@ -26,22 +28,19 @@ EPHEMERAL = "/api/v1/ephemeral"
 FILES = {"peers": "QUEEN_MESH_PEERS", "secret": "QUEEN_SYNC_SECRET", "previous": "QUEEN_SYNC_SECRET_PREVIOUS"}
 
 
-class Node:
-    """A broker that keeps its ports and files when it restarts."""
+class Member(Broker):
+    """A broker that has not started yet. It keeps its ports and files when it restarts."""
 
     def __init__(self, directory, number):
         self.id, self.directory = f"queen-{number}", directory / f"queen-{number}"
         self.directory.mkdir()
         self.port, self.mesh_port = free_ports(2)
-        self.broker, self.log = None, []
-        self.settings = {
-            "PORT": str(self.port), "QUEEN_SERVER_ID": self.id, "QUEEN_MESH_PORT": str(self.mesh_port),
-            "QUEEN_MESH_BIND_ADDR": "127.0.0.1", **PATIENT,
-        }
+        settings = {"PORT": str(self.port)} | member_settings(self.id, self.mesh_port) | PATIENT
+        super().__init__(self.directory / "data", settings=settings, starts=False)
 
     def start(self, **settings):
         self.settings |= settings
-        self.broker = Broker(self.directory / "data", settings=self.settings, log=self.log)
+        super().start()
 
     def write(self, **files):
         for name, text in files.items():
@@ -52,7 +51,7 @@ class Node:
         """Returns what the broker logs about it."""
         self.write(**files)
         seen = len(self.log)
-        self.broker._process.send_signal(signal.SIGHUP)
+        self.process.send_signal(signal.SIGHUP)
         return eventually("the reload", lambda: "".join(line for line in self.log[seen:] if "SIGHUP" in line))
 
     def ask(self, target, body=None):
@@ -85,16 +84,12 @@ class Node:
 
 @pytest.fixture
 def four(tmp_path):
-    nodes = [Node(tmp_path, number) for number in range(1, 5)]
-    yield nodes
-    for node in nodes:
-        if node.broker:
-            node.broker.kill()
-            print(node.id, "".join(line for line in node.log if "setting" not in line))
+    with contextlib.ExitStack() as running:
+        yield [running.enter_context(Member(tmp_path, number)) for number in range(1, 5)]
 
 
 def listing(nodes):
-    return ",".join(f"127.0.0.1:{node.mesh_port}" for node in nodes)
+    return peer_list(node.mesh_port for node in nodes)
 
 
 def wait_for_members(nodes):
@@ -143,7 +138,7 @@ def test_rolling_restarts_fail_no_request_at_the_other_brokers(four, database, t
     wait_for_members(nodes)
     for node in itertools.islice(itertools.cycle(nodes), RESTARTS):
         with load(*(other for other in nodes if other is not node)):
-            assert node.broker.stop() == 0
+            assert node.stop() == 0
             node.start()
             began = time.monotonic()
             eventually("its start", lambda node=node: not node.mesh()["starting"])
@@ -167,7 +162,7 @@ def test_a_broker_joins_and_leaves_and_the_secret_changes_without_another_restar
         for node in nodes:
             node.reload(peers="\ufeff# brokers\r\n" + listing(four[::-1]).replace(",", "\r\n"))
             wait_for_members(four)
-        assert fourth.broker.stop() == 0
+        assert fourth.stop() == 0
         for node in nodes:
             node.reload(peers=listing(nodes))
         wait_for_members(nodes)
@@ -206,66 +201,43 @@ def test_a_broker_that_nobody_lists_is_not_ready(four):
     fourth.start(QUEEN_MESH_PEERS=listing(four), QUEEN_SYNC_SECRET="old")
     eventually("the cause", lambda: "do not connect to this one" in "".join(fourth.log))
     eventually("the refusal", lambda: fourth.ask("/readyz")[0] == 503)
-    check = Cli(fourth.broker.url).start
+    check = Cli(fourth.url).start
     eventually("the cause in its health", lambda: b"other brokers do not list" in check("check", "health").communicate()[0])
     wait_for_members(nodes)
 
 
-class Cable:
-    """Forwards connections. While it is cut, it drops their bytes."""
+class Cable(Relay):
+    """While `cables` are cut, it drops bytes and closes."""
 
-    def __init__(self):
-        self.is_cut, self._sockets = False, []
+    def __init__(self, cables, port, **ends):
+        self._cables = cables
+        super().__init__(port, **ends)
 
-    def forward(self, address, source, port):
-        server = socket.create_server(address)
-        self._sockets.append(server)
-        threading.Thread(target=self._accept, args=(server, source, port), daemon=True).start()
-        return server.getsockname()[1]
+    def send_request(self, connection, data):
+        super().send_request(connection, b"" if self._cables.is_cut else data)
+
+    def send_response(self, connection, data):
+        super().send_response(connection, b"" if self._cables.is_cut else data)
+
+    def send_close(self, connection):
+        if not self._cables.is_cut:
+            super().send_close(connection)
+
+
+class Cables(contextlib.ExitStack):
+    is_cut = False
 
     def between(self, node, peer):
-        """The mesh address of `peer` for `node`. The peer sees it come from an address whose HTTP port is on the cable too."""
+        """The mesh address of `peer` for `node`. The peer sees it come from an address whose HTTP port is on a cable too."""
         source = f"127.63.{node.port >> 8}.{node.port & 255}"
-        self.forward((source, node.port), "127.0.0.1", node.port)
-        return f"127.0.0.1:{self.forward(('127.0.0.1', 0), source, peer.mesh_port)}"
-
-    def close(self):
-        self._end(*self._sockets)
-        for end in self._sockets:
-            end.close()
-
-    def _accept(self, server, source, port):
-        with contextlib.suppress(OSError):
-            while True:
-                near, _ = server.accept()
-                try:
-                    far = socket.create_connection(("127.0.0.1", port), source_address=(source, 0))
-                except OSError:
-                    near.close()
-                    continue
-                self._sockets += [near, far]
-                for ends in (near, far), (far, near):
-                    threading.Thread(target=self._copy, args=ends, daemon=True).start()
-
-    def _copy(self, source, sink):
-        with contextlib.suppress(OSError):
-            while data := source.recv(1 << 16):
-                if not self.is_cut:
-                    sink.sendall(data)
-        if not self.is_cut:
-            self._end(source, sink)
-
-    @staticmethod
-    def _end(*sockets):
-        for end in sockets:
-            with contextlib.suppress(OSError):
-                end.shutdown(socket.SHUT_RDWR)
+        self.enter_context(Cable(self, node.port, address=(source, node.port)))
+        return peer_list([self.enter_context(Cable(self, peer.mesh_port, source=source)).port])
 
 
 def test_two_brokers_that_are_cut_off_from_each_other_work_through_the_third(four, time_factor):
     one, two, three = nodes = four[:3]
     shared = {"QUEEN_SYNC_SECRET": "old", "QUEEN_MESH_ADVERTISE_HOST": "0.0.0.0", **dict.fromkeys(PATIENT, "")}
-    with contextlib.closing(Cable()) as cable, ThreadPoolExecutor(1) as pool:
+    with Cables() as cable, ThreadPoolExecutor(1) as pool:
         for node, peer in (one, three), (three, one):
             node.start(QUEEN_MESH_PEERS=f"{listing([two])},{cable.between(node, peer)}", **shared)
         wait_for_members([one, three])
@@ -289,5 +261,5 @@ def test_two_brokers_that_are_cut_off_from_each_other_work_through_the_third(fou
             assert "done" in json.dumps(reply.result())
         for room in ROOMS:
             one.push(room, "kept")
-        assert three.broker.stop() == 0
+        assert three.stop() == 0
         assert [one.pop(room)[0]["payload"] for room in ROOMS] == ["kept"] * len(ROOMS)

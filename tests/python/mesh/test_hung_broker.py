@@ -1,14 +1,15 @@
 """The other brokers go on beside one that hangs."""
 
 import concurrent.futures
-import signal
 import time
 
 import pytest
-from conftest import eventually, eventually_async, eventually_awaited, free_ports
+from conftest import eventually, eventually_async, eventually_awaited
 from mesh_nodes import call
 from rembus_fixtures import start  # noqa: F401
 from rembus_link import CALL, OK, RESPONSE, UNAVAILABLE, Link, has_route, new_id, url
+
+from perf.lib.harness.broker import mesh_settings
 
 pytestmark = pytest.mark.early
 
@@ -18,14 +19,7 @@ def count_logged(broker, text):
 
 
 def test_a_waiting_pop_moves_when_the_membership_of_its_owner_expires(start, time_factor):  # noqa: F811
-    ports = free_ports(2)
-    node, hung = (
-        start(
-            QUEEN_SERVER_ID=name, QUEEN_MESH_PORT=str(port), QUEEN_MESH_BIND_ADDR="127.0.0.1",
-            QUEEN_MESH_PEERS=f"127.0.0.1:{peer}", QUEEN_SYNC_SECRET="what both of them know", QUEEN_SYNC_HEARTBEAT_MS="100",
-        )
-        for name, port, peer in (("queen-1", *ports), ("queen-2", *ports[::-1]))
-    )
+    node, hung = (start(**mesh, QUEEN_SYNC_HEARTBEAT_MS="100") for mesh in mesh_settings(["queen-1", "queen-2"]))
 
     def members():
         return len(node.get("/status")["mesh"]["members"])
@@ -34,7 +28,7 @@ def test_a_waiting_pop_moves_when_the_membership_of_its_owner_expires(start, tim
     with concurrent.futures.ThreadPoolExecutor(8) as pool:
         waiting = [pool.submit(call, node, f"pop?queue=q{number}&wait=true&timeout=50000") for number in range(8)]
         eventually("waiting pops", lambda: hung.parked() and node.parked() + hung.parked() == 8)
-        hung._process.send_signal(signal.SIGSTOP)
+        hung.freeze()
         started = time.monotonic()
         eventually("their move", lambda: members() == 1 and node.parked() == 8)
         for number, popped in enumerate(waiting):
@@ -55,7 +49,7 @@ async def test_rembus_calls_avoid_it_until_it_answers_again(start, time_factor):
         await caller.send(CALL, new_id(), "work", None, [])
         return await exposer.receive_kind(CALL, 0.2)
 
-    hung._process.send_signal(signal.SIGSTOP)
+    hung.freeze()
     started, lost = time.monotonic(), new_id()
     await caller.send(CALL, lost, "work", None, [])
     served = await eventually_awaited("a call on the other route", lambda: is_served_by(second))
@@ -66,7 +60,7 @@ async def test_rembus_calls_avoid_it_until_it_answers_again(start, time_factor):
         pass
     assert response[2] == (OK if served[1] == lost else UNAVAILABLE)
 
-    hung._process.send_signal(signal.SIGCONT)
+    hung.thaw()
 
     async def is_back():
         await caller.send(CALL, new_id(), "work", None, ["again"])
@@ -86,7 +80,7 @@ async def test_a_rembus_link_moves_to_its_next_address_and_stays_there(start, ti
     await exposer.command("expose", "work")
     await eventually_awaited("the route", lambda: has_route(hung, "work"))
     await eventually_async("the login", lambda: count_logged(below, "joined the broker above"))
-    hung._process.send_signal(signal.SIGSTOP)
+    hung.freeze()
     started = time.monotonic()
     await eventually_awaited("the new route", lambda: has_route(spare, "work"))
     assert time.monotonic() - started < 5 * time_factor

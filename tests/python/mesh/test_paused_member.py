@@ -1,11 +1,12 @@
 """A member whose process has been paused catches up with what was changed meanwhile."""
 
-import signal
 import time
 
 import pytest
-from conftest import eventually, free_ports
+from conftest import eventually
 from job_site import HOUR_MS, Jobs
+
+from perf.lib.harness.broker import mesh_settings
 
 QUEUES = [f"queue-{number}" for number in range(6)]
 # Longer than a broker keeps its links to a former member.
@@ -13,26 +14,23 @@ FORMER_LINK_S = 6.5
 
 
 def members(node):
-    return len(node.broker.get("/status")["mesh"]["members"])
+    return len(node.get("/status")["mesh"]["members"])
 
 
 def start_pair(site, dead_ms=600_000):
-    ports = free_ports(2)
     nodes = [
         site.start(
-            QUEEN_SERVER_ID=f"queen-{port}", QUEEN_MESH_PORT=str(port), QUEEN_MESH_BIND_ADDR="127.0.0.1",
-            QUEEN_MESH_PEERS=f"127.0.0.1:{peer}", QUEEN_SYNC_SECRET="what both of them know",
-            QUEEN_SYNC_HEARTBEAT_MS="100", QUEEN_EPHEMERAL_MEMBER_TTL_MS="1000",
+            **mesh, QUEEN_SYNC_HEARTBEAT_MS="100", QUEEN_EPHEMERAL_MEMBER_TTL_MS="1000",
             QUEEN_SYNC_DEAD_THRESHOLD_MS=str(dead_ms), QUEEN_CACHE_REFRESH_INTERVAL_MS=str(HOUR_MS),
         )
-        for port, peer in (ports, ports[::-1])
+        for mesh in mesh_settings(["queen-1", "queen-2"])
     ]
     eventually("both members", lambda: [members(node) for node in nodes] == [2, 2])
     return nodes
 
 
 def lengths(node):
-    rows = node.broker.get("/api/v1/ephemeral/queues")["queues"]
+    rows = node.get("/api/v1/ephemeral/queues")["queues"]
     return {row["queue"]: row["options"]["maxLength"] for row in rows}
 
 
@@ -46,20 +44,20 @@ def test_it_gets_the_declarations_that_it_has_missed(job_store, outlasts_links):
     active, paused = start_pair(job_store)
     declare(active, QUEUES[1:], 5)
     eventually("the declarations", lambda: lengths(paused) == dict.fromkeys(QUEUES[1:], 5))
-    paused.broker._process.send_signal(signal.SIGSTOP)
+    paused.freeze()
     eventually("one member", lambda: members(active) == 1)
     if outlasts_links:
         time.sleep(FORMER_LINK_S)
     declare(active, QUEUES[:-1], 7)
     active.call("DELETE", f"/api/v1/ephemeral/queue/{QUEUES[-1]}")
-    paused.broker._process.send_signal(signal.SIGCONT)
+    paused.thaw()
     eventually("the changes", lambda: lengths(paused) == dict.fromkeys(QUEUES[:-1], 7))
 
 
 @pytest.mark.parametrize("job_store", ["postgres"], indirect=True)
 def test_it_gets_the_options_of_durable_queues_that_it_has_missed(job_store):
     active, paused = start_pair(job_store, dead_ms=1000)
-    jobs = Jobs(paused.broker.url)
+    jobs = Jobs(paused.url)
     jobs.configure(leaseTime=600)
     jobs.push("a")
 
@@ -71,8 +69,8 @@ def test_it_gets_the_options_of_durable_queues_that_it_has_missed(job_store):
         return length_us // 1_000_000
 
     assert lease_s() == 600
-    paused.broker._process.send_signal(signal.SIGSTOP)
+    paused.freeze()
     eventually("the end of the connection", lambda: "lost connection to peer" in "".join(active.log))
-    Jobs(active.broker.url).configure(leaseTime=900)
-    paused.broker._process.send_signal(signal.SIGCONT)
+    Jobs(active.url).configure(leaseTime=900)
+    paused.thaw()
     eventually("the new option", lambda: lease_s() == 900)

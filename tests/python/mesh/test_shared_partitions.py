@@ -1,6 +1,5 @@
 """Several brokers write one partition."""
 
-import contextlib
 import random
 
 import pytest
@@ -8,11 +7,11 @@ from conftest import eventually
 from holding_proxy import HoldingProxy
 from job_site import Jobs, ack_of, names
 from kafka_batches import batch
-from kafka_cluster import query
 from kafka_wire import TOPIC, ok
 from outages import outage
 from shared_partitions import compete_with_pushes, push_for_offset, start_mesh, stored
 
+from perf.lib.harness.postgres import query
 from perf.lib.harness.relay import DatabaseProxy
 
 CONFLICTS, MOVED = "queen_store_conflicts_total", "queen_store_moved_appends_total"
@@ -73,7 +72,7 @@ def test_a_large_body_moves_with_its_segment(start_node, database):
 
 @pytest.mark.parametrize("lost", ["request", "answer"])
 def test_an_append_in_doubt_is_stored_once_at_the_offset_that_is_reported(start_node, database, lost):
-    with contextlib.closing(HoldingProxy(database)) as proxy:
+    with HoldingProxy(database) as proxy:
         one, other = alternate([start_node(DATABASE_URL=url) for url in (proxy.url, database)])
         proxy.hold(b"in doubt", lost)
         [result] = one.ok("POST", "push", {"items": [{"queue": one.queue, "partition": "0", "payload": "in doubt"}]})

@@ -2,7 +2,6 @@
 
 import json
 import re
-import ssl
 import subprocess
 import urllib.error
 import urllib.parse
@@ -10,13 +9,14 @@ import urllib.request
 
 import pytest
 import yaml
-from conftest import TIMEOUT_S, Broker, eventually, free_ports
+from conftest import TIMEOUT_S, eventually, free_ports
 from credentials import certify
 from kafka_batches import batch
 from kafka_groups import Group
-from kafka_node import listener_settings
 from kafka_wire import Wire, ok
+from tls_brokers import TlsBroker
 
+from perf.lib.harness.broker import kafka_settings
 from perf.lib.place import ROOT
 
 FILES = ROOT / "deploy/monitoring"
@@ -32,31 +32,20 @@ MATCHER = re.compile(r'(\w+)(=~?)"([^"]*)"')
 TARGET_LABELS = {"job", "instance"}
 
 
-class Scraped(Broker):
+class Scraped(TlsBroker):
     """A broker with all that has series of its own: TLS, tenants, Kafka, SQLite and a bucket."""
 
     def __init__(self, directory):
         certify(directory)
-        self.ca = directory / "ca.pem"
-        self._tls = ssl.create_default_context(cafile=self.ca)
         [port] = free_ports(1)
         (directory / "bucket").mkdir()
-        super().__init__(directory / "data", scheme="https", settings={
-            "QUEEN_TLS_CERT": directory / "broker.pem", "QUEEN_TLS_KEY": directory / "key.pem",
-            "QUEEN_TENANCY_HEADER": "true", "QUEEN_EPHEMERAL_REQUIRE_GRANT": "false", **listener_settings(port),
+        super().__init__(directory, **{
+            "QUEEN_TENANCY_HEADER": "true", "QUEEN_EPHEMERAL_REQUIRE_GRANT": "false", **kafka_settings(port),
             "QUEEN_TIER_URL": (directory / "bucket").as_uri(), "QUEEN_TIER_LOCAL_BYTES": str(1 << 30),
         })
         self._wire = Wire(port)
         ok(self._wire.create())
         self.send("/api/v1/configure", {"queue": "bills", "options": {"sla": "99% within 1s"}})
-
-    def get(self, target):
-        return json.loads(self.send(target))
-
-    def send(self, target, body=None):
-        data = body and json.dumps(body).encode()
-        with urllib.request.urlopen(self.url + target, data, timeout=TIMEOUT_S, context=self._tls) as response:
-            return response.read().decode()
 
     def work(self):
         """Sends a little of every kind of traffic."""
@@ -79,10 +68,8 @@ class Scraped(Broker):
 
 @pytest.fixture
 def scraped(tmp_path):
-    broker = Scraped(tmp_path)
-    yield broker
-    broker.kill()
-    print("".join(broker.log))
+    with Scraped(tmp_path) as broker:
+        yield broker
 
 
 def expanded(query):

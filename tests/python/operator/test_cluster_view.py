@@ -9,9 +9,11 @@ from pathlib import Path
 import pytest
 from cluster_views import LIVE, SLOW, output, view
 from command import IDS, Cli, forward, reaches_all, server
-from conftest import eventually, free_ports
+from conftest import eventually
 from mesh_nodes import PATIENT
 from users import USERS, Caller, Operator
+
+from perf.lib.harness.broker import mesh_settings
 
 WITHOUT_C = {"c": "noAnswer"}
 
@@ -19,15 +21,9 @@ WITHOUT_C = {"c": "noAnswer"}
 @pytest.fixture
 def start_cluster(start_node):
     def start(of_c=None, **settings):
-        ports = free_ports(3)
-        shared = PATIENT | settings | {
-            "QUEEN_MESH_BIND_ADDR": "127.0.0.1", "QUEEN_SYNC_SECRET": "what all of them know", "QUEEN_SLOW_THRESHOLD_US": "100",
-            "QUEEN_MESH_PEERS": ",".join(f"127.0.0.1:{port}" for port in ports),
-        }
-        nodes = [
-            start_node("http", QUEEN_SERVER_ID=name, QUEEN_MESH_PORT=str(port), **shared, **own)
-            for name, port, own in zip(IDS, ports, ({}, {}, of_c or {}))
-        ]
+        shared = PATIENT | settings | {"QUEEN_SLOW_THRESHOLD_US": "100"}
+        planned = zip(mesh_settings(IDS, lists_itself=True), ({}, {}, of_c or {}))
+        nodes = [start_node("http", **mesh, **shared, **own) for mesh, own in planned]
         for node in nodes:
             view(node, holds=lambda report: members(report) == IDS)
         return nodes

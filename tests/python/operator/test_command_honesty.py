@@ -18,9 +18,8 @@ SLA = Path(__file__).parents[3] / "perf/sla"
 
 @pytest.fixture
 def node(tmp_path):
-    node = SpoolNode(tmp_path)
-    yield node
-    node.kill()
+    with SpoolNode(tmp_path) as node:
+        yield node
 
 
 @pytest.fixture(scope="module")

@@ -14,9 +14,8 @@ from spool_node import SpoolNode
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    node = SpoolNode(tmp_path_factory.mktemp("input"))
-    yield node
-    node.kill()
+    with SpoolNode(tmp_path_factory.mktemp("input")) as node:
+        yield node
 
 
 @pytest.fixture
@@ -142,8 +141,7 @@ def test_the_facades_settings_take_units_too(tmp_path):
 
 
 def test_a_push_is_spooled_while_postgresql_is_away(tmp_path, database):
-    node = SpoolNode(tmp_path, DATABASE_URL=database, QUEEN_SPOOL_ON_OUTAGE="true")
-    try:
+    with SpoolNode(tmp_path, DATABASE_URL=database, QUEEN_SPOOL_ON_OUTAGE="true") as node:
         cli = Cli(node.url)
         cli.json("push", "both", "--ephemeral", 0)
         with outage(database):
@@ -152,8 +150,6 @@ def test_a_push_is_spooled_while_postgresql_is_away(tmp_path, database):
             assert "--ephemeral" in cli.error("push", "both", 3)
         node.wait_until_drained()
         assert node.payloads() == [1, 2]
-    finally:
-        node.kill()
 
 
 def test_a_request_is_popped_with_its_inbox_and_answered_by_a_push(node, cli):

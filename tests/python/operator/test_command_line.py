@@ -10,6 +10,7 @@ import pytest
 from command import Cli, forward, server
 from conftest import TIMEOUT_S, Broker
 from credentials import SECRET, TENANTS, certify, token
+from tls_brokers import TlsBroker
 
 ADMIN = token(role="admin")
 
@@ -27,12 +28,8 @@ def secured(tmp_path, monkeypatch):
     """A broker with TLS, tokens and tenants."""
     certify(tmp_path)
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
-    broker = Broker(tmp_path / "data", scheme="https", settings={
-        "QUEEN_TLS_CERT": str(tmp_path / "broker.pem"), "QUEEN_TLS_KEY": str(tmp_path / "key.pem"),
-        "JWT_ENABLED": "true", "JWT_SECRET": SECRET, "QUEEN_TENANCY_HEADER": "true",
-    })
-    yield broker
-    broker.kill()
+    with TlsBroker(tmp_path, JWT_ENABLED="true", JWT_SECRET=SECRET, QUEEN_TENANCY_HEADER="true") as broker:
+        yield broker
 
 
 def test_tokens_tls_and_tenants(secured, tmp_path):
@@ -74,12 +71,9 @@ def test_a_tenant_that_the_broker_would_ignore_is_refused(broker, tmp_path):
     cli.json("push", "q", 1)
     assert "no tenants" in cli.error("queue", "rm", "q", "--yes", "--tenant", TENANTS[0], code=2)
     assert cli.payloads("tail", "q") == [1]
-    shared = Broker(tmp_path / "shared", settings={"QUEEN_TENANCY_HEADER": "true"})
-    try:
+    with Broker(tmp_path / "shared", settings={"QUEEN_TENANCY_HEADER": "true"}) as shared:
         Cli(shared.url, QUEEN_TENANT=TENANTS[0]).json("push", "q", 1)
         assert Cli(shared.url).json("queue", "ls")["queues"] == []
-    finally:
-        shared.kill()
 
 
 def test_neither_the_brokers_settings_nor_a_proxy_get_in_the_way(broker, nowhere):

@@ -11,9 +11,8 @@ from kafka_node import HttpNode
 
 @pytest.fixture
 def node(tmp_path):
-    node = HttpNode(tmp_path / "data", QUEEN_JOB_OPTIONS="true")
-    yield node
-    node.kill()
+    with HttpNode(tmp_path / "data", QUEEN_JOB_OPTIONS="true") as node:
+        yield node
 
 
 @pytest.mark.parametrize("bound", ["-d maxSize=5", "-e maxLength=5"])

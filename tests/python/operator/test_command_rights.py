@@ -11,11 +11,11 @@ from users import OPERATOR_KEY, USERS, Operator
 RULES = "/api/v1/access/rules"
 
 
-class Site:
+class AuditedBroker(Broker):
     def __init__(self, directory):
         self.audit = directory / "audit"
-        self.node = Broker(directory / "data", settings=USERS | {"QUEEN_AUDIT_LOG": str(self.audit)})
-        self.api, self.cli = Operator(self.node.url), Cli(self.node.url, QUEEN_TOKEN=OPERATOR_KEY)
+        super().__init__(directory / "data", settings=USERS | {"QUEEN_AUDIT_LOG": str(self.audit)})
+        self.api, self.cli = Operator(self.url), Cli(self.url, QUEEN_TOKEN=OPERATOR_KEY)
         self._numbers = itertools.count()
 
     def user(self, *grants):
@@ -24,7 +24,7 @@ class Site:
         key = self.api.add_user(name).key
         for grant in grants:
             self.cli.run("acl", "allow", name, *grant.split())
-        return Cli(self.node.url, QUEEN_TOKEN=key)
+        return Cli(self.url, QUEEN_TOKEN=key)
 
     def bury(self, queue):
         """Makes a dead letter of a new message with a header, and returns its id."""
@@ -44,9 +44,8 @@ class Site:
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
-    site = Site(tmp_path_factory.mktemp("site"))
-    yield site
-    site.node.kill()
+    with AuditedBroker(tmp_path_factory.mktemp("site")) as site:
+        yield site
 
 
 @pytest.mark.parametrize("kind", ["durable", "ephemeral"])
@@ -153,7 +152,7 @@ def test_a_rule_that_matches_less_than_it_seems_is_stored_with_a_warning(site):
         [warning] = site.api.ok("POST", RULES, {"rules": [deny, deny | odd]})["warnings"]
         assert next(iter(odd.values())) in warning
     assert "warnings" not in site.api.ok("POST", RULES, {"rules": [deny | {"name": "*", "host": "::1"}]})
-    eventually("a line in the log", lambda: any("WARN" in line and "pay*" in line for line in site.node.log))
+    eventually("a line in the log", lambda: any("WARN" in line and "pay*" in line for line in site.log))
     rule = "eve", "--operation", "write", "--queue"
     assert "literally" in site.cli.run("acl", "deny", *rule, "*.eu")[1]
     assert "127.0.0.0/8" in site.cli.run("acl", "ls", "eve")[1]

@@ -9,9 +9,8 @@ from users import OPERATOR_KEY, USERS, Caller
 
 @pytest.fixture
 def cli(tmp_path):
-    node = Broker(tmp_path, settings=USERS)
-    yield Cli(node.url, QUEEN_TOKEN=OPERATOR_KEY)
-    node.kill()
+    with Broker(tmp_path, settings=USERS) as node:
+        yield Cli(node.url, QUEEN_TOKEN=OPERATOR_KEY)
 
 
 def rules(document):
@@ -119,11 +118,8 @@ def test_why_names_what_decides(cli):
 
 def test_a_token_has_the_claims_that_the_broker_is_set_up_for(tmp_path):
     jwt = {"JWT_SECRET": SECRET, "JWT_ISSUER": "us", "JWT_AUDIENCE": "queen", "JWT_ROLE_CLAIM": "realm.roles"}
-    node = Broker(tmp_path, settings=jwt | {"JWT_ENABLED": "true", "QUEEN_TENANCY_HEADER": "true"})
-    try:
+    with Broker(tmp_path, settings=jwt | {"JWT_ENABLED": "true", "QUEEN_TENANCY_HEADER": "true"}) as node:
         signed, _ = Cli("", **jwt).run("token", "ann", "--role", "read-write", "--tenant", TENANTS[0])
         me = Caller(node.url, signed.strip()).ok("GET", "/auth/me")
         assert (me["user_id"], me["role"], me["tenant_id"]) == ("ann", "read-write", TENANTS[0])
         assert "JWT_SECRET" in Cli("").error("token", "ann", code=2)
-    finally:
-        node.kill()

@@ -284,17 +284,14 @@ def test_a_filter_that_forbids_io_uring_is_found():
 
 def test_a_running_broker_is_examined_with_its_own_settings_and_limits(tmp_path):
     cpu = max(os.sched_getaffinity(0))
-    broker = Broker(tmp_path, settings={"QUEEN_DATA_CPUS": str(cpu), "QUEEN_MESH_CPU": str(cpu)})
-    try:
-        pid = broker._process.pid
+    with Broker(tmp_path, settings={"QUEEN_DATA_CPUS": str(cpu), "QUEEN_MESH_CPU": str(cpu)}) as broker:
+        pid = broker.pid
         resource.prlimit(pid, resource.RLIMIT_NOFILE, (1000, 1000))
         checks = examine("--pid", pid)
         assert checks["cores"]["has"] == f"several roles on CPU {cpu}"
         assert checks["open-files"]["has"].startswith("1000, for ")
         assert checks["io-uring"]["has"].startswith("it works") == (broker.get("/status")["io"] == "io_uring")
         assert re.search(r"p50 [\d.]+ ms|is memory", checks["sync"]["has"]) and "not there" not in checks["sync"]["has"]
-    finally:
-        broker.kill()
     assert f"there is no process {pid}" in doctor("--pid", pid).stderr
     assert "is not a running broker" in doctor("--pid", os.getpid()).stderr
 

@@ -26,9 +26,8 @@ def cluster():
 
 @pytest.fixture(scope="module")
 def alone(tmp_path_factory):
-    node = Node(tmp_path_factory.mktemp("alone"), QUEEN_KAFKA_SASL="plain", **USERS)
-    yield node
-    node.kill()
+    with Node(tmp_path_factory.mktemp("alone"), QUEEN_KAFKA_SASL="plain", **USERS) as node:
+        yield node
 
 
 @pytest.fixture(params=["postgres", "sqlite"])

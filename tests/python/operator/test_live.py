@@ -12,12 +12,13 @@ import pytest
 from conftest import TIMEOUT_S, eventually
 from credentials import TENANTS, token
 from kafka_batches import batch
-from kafka_cluster import query
-from kafka_facade import frozen
 from kafka_groups import Group
 from kafka_node import SASL
 from kafka_wire import TOPIC, fetch_request, ok
 from rembus_link import Link
+
+from perf.lib.harness.children import frozen
+from perf.lib.harness.postgres import query
 
 CORES = sorted(os.sched_getaffinity(0))
 NO_GRANTS = {"QUEEN_EPHEMERAL_REQUIRE_GRANT": "false"}
@@ -221,7 +222,7 @@ def test_it_shows_maintenance_and_a_stop(start_node):
     node = start_node(QUEEN_DRAIN_MS="60000")
     node.push(1)
     node.call("POST", "system/maintenance", {"enabled": True})
-    node._process.terminate()
+    node.process.terminate()
     report = live_once(node, "the stop", lambda report: report["health"] == "stopping" and depths(report))
     assert (report["maintenance"], depths(report)) == ({"push": True, "pop": False}, {TOPIC: 1})
 

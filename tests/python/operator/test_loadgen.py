@@ -2,41 +2,38 @@
 
 import json
 import os
-import ssl
 import subprocess
 import time
-import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from conftest import TIMEOUT_S, Broker, eventually, free_ports
+from conftest import TIMEOUT_S, eventually, free_ports
 from credentials import TENANTS, certify, token
-from kafka_node import OPERATOR, SASL, listener_settings
+from kafka_node import OPERATOR, SASL
+from tls_brokers import TlsBroker
+
+from perf.lib.harness.broker import kafka_settings
 
 CLIENT = token(sub="loadgen", role="read-write")
 # The broker takes a token for so long after its end.
 LEEWAY_S = 30
 
 
-class SecureBroker(Broker):
+class SecureBroker(TlsBroker):
     """A broker with tokens, tenants, and TLS on both ports."""
 
     def __init__(self, directory, **settings):
         certify(directory)
-        [port], self.ca = free_ports(1), directory / "ca.pem"
-        for prefix in "QUEEN_TLS", "QUEEN_KAFKA_TLS":
-            settings |= {f"{prefix}_CERT": directory / "broker.pem", f"{prefix}_KEY": directory / "key.pem"}
-        super().__init__(directory / "data", "https", SASL | listener_settings(port) | settings)
+        [port] = free_ports(1)
+        tls = {"QUEEN_KAFKA_TLS_CERT": directory / "broker.pem", "QUEEN_KAFKA_TLS_KEY": directory / "key.pem"}
+        super().__init__(directory, **SASL | kafka_settings(port) | tls | settings)
         rembus = self.url.replace("https", "wss")
         self.targets = {"http": self.url, "rembus": rembus, "kafka": f"kafka+tls://localhost:{port}"}
 
     def get(self, target, body=None, tenant=None):
         headers = {"Authorization": f"Bearer {OPERATOR}"} | ({"x-queen-tenant": tenant} if tenant else {})
-        request = urllib.request.Request(self.url + target, body and json.dumps(body).encode(), headers)
-        context = ssl.create_default_context(cafile=self.ca)
-        with urllib.request.urlopen(request, timeout=TIMEOUT_S, context=context) as response:
-            return json.loads(response.read() or "null")
+        return json.loads(self.send(target, body, headers) or "null")
 
     def queues(self, tenant=None):
         ephemeral = [] if tenant else self.get("/api/v1/ephemeral/queues")["queues"]
@@ -46,10 +43,8 @@ class SecureBroker(Broker):
 
 @pytest.fixture(scope="module")
 def secure(tmp_path_factory):
-    broker = SecureBroker(tmp_path_factory.mktemp("secure"), RETENTION_INTERVAL_MS="200")
-    yield broker
-    broker.kill()
-    print("".join(broker.log))
+    with SecureBroker(tmp_path_factory.mktemp("secure"), RETENTION_INTERVAL_MS="200") as broker:
+        yield broker
 
 
 @pytest.fixture

@@ -12,8 +12,9 @@ from pathlib import Path
 
 import pytest
 from conftest import TIMEOUT_S, Broker, eventually, free_ports
-from kafka_facade import Facade, address_settings, facade_program, is_listening
-from kafka_node import listener_settings
+from kafka_facade import Facade, facade_program, is_listening
+
+from perf.lib.harness.broker import address_settings, kafka_settings
 
 
 class Manager:
@@ -40,6 +41,15 @@ class Manager:
         return list(iter(lambda: self.receive(0.01), None))
 
 
+class StartingBroker(Broker):
+    def __init__(self, data_dir, **settings):
+        [self.port] = free_ports(1)
+        super().__init__(data_dir, settings={"PORT": self.port} | settings)
+
+    def wait_until_serving(self):
+        """The tests wait for what it tells its manager."""
+
+
 @pytest.fixture
 def manager():
     manager = Manager(f"@queen-test-{uuid.uuid4()}")
@@ -49,19 +59,9 @@ def manager():
 
 @pytest.fixture
 def start(tmp_path, manager):
-    """Starts a broker without waiting for it. The process has the attribute `port`."""
+    """Starts a broker without waiting for it."""
     with contextlib.ExitStack() as stack:
-
-        def start(**settings):
-            [port] = free_ports(1)
-            environment = {"PORT": str(port), "QUEEN_BIND_ADDR": "127.0.0.1", "QUEEN_DATA_DIR": str(tmp_path / "data")}
-            environment |= {"NOTIFY_SOCKET": manager.name, **settings}
-            process = stack.enter_context(subprocess.Popen([os.environ["QUEEN_BIN"]], env=environment))
-            stack.callback(process.kill)
-            process.port = int(environment["PORT"])
-            return process
-
-        yield start
+        yield lambda **settings: stack.enter_context(StartingBroker(tmp_path / "data", **{"NOTIFY_SOCKET": manager.name} | settings))
 
 
 def script(path, text):
@@ -73,14 +73,14 @@ def script(path, text):
 def test_a_broker_is_ready_when_all_its_ports_serve_and_says_when_it_stops(start, manager):
     kafka, rembus, mesh = free_ports(3)
     broker = start(
-        **listener_settings(kafka), QUEEN_REMBUS_ADDR=f"127.0.0.1:{rembus}", QUEEN_MESH_PORT=str(mesh),
+        **kafka_settings(kafka), QUEEN_REMBUS_ADDR=f"127.0.0.1:{rembus}", QUEEN_MESH_PORT=str(mesh),
         QUEEN_MESH_BIND_ADDR="127.0.0.1", QUEEN_MESH_PEERS=f"127.0.0.1:{mesh}",
     )
     assert manager.receive() == {"READY": "1", "STATUS": f"Serving on 127.0.0.1:{broker.port}"}
     assert all(map(is_listening, (broker.port, kafka, rembus, mesh)))
-    broker.terminate()
+    broker.process.terminate()
     assert manager.receive()["STOPPING"] == "1"
-    assert broker.wait(TIMEOUT_S) == 0
+    assert broker.wait() == 0
     assert manager.rest() == []
 
 
@@ -89,13 +89,13 @@ def test_a_socket_may_be_a_file_and_a_long_drain_asks_for_its_time(start, tmp_pa
     with manager.socket:
         broker = start(NOTIFY_SOCKET=manager.name, QUEEN_DRAIN_MS="60000")
         assert manager.receive()["READY"] == "1"
-        broker.terminate()
+        broker.process.terminate()
         assert int(manager.receive()["EXTEND_TIMEOUT_USEC"]) > 70_000_000
         assert is_listening(broker.port)
 
 
 def test_a_broker_that_cannot_start_is_never_ready(start, manager):
-    assert start(QUEEN_DATA_DIR="/dev/null/data").wait(TIMEOUT_S) == 2
+    assert start(QUEEN_DATA_DIR="/dev/null/data").wait() == 2
     assert manager.rest() == []
 
 
@@ -109,8 +109,8 @@ def test_a_broker_waits_for_the_port_of_its_child_which_says_nothing_itself(star
     gate.touch()
     assert manager.receive()["READY"] == "1"
     assert is_listening(port)
-    broker.terminate()
-    assert broker.wait(TIMEOUT_S) == 0
+    broker.process.terminate()
+    assert broker.wait() == 0
     manager.rest()
     assert manager.senders == {broker.pid}
     assert "NOTIFY_SOCKET" not in seen.read_text() and "WATCHDOG" not in seen.read_text()
@@ -138,7 +138,7 @@ def test_a_wrong_socket_costs_one_warning(tmp_path, name):
 def test_the_watchdog_of_another_process_is_not_fed(start, manager):
     broker = start(WATCHDOG_USEC="9000000", WATCHDOG_PID=str(os.getpid()))
     assert manager.receive()["READY"] == "1"
-    broker.terminate()
+    broker.process.terminate()
     assert manager.receive()["STOPPING"] == "1"
 
 
@@ -168,12 +168,9 @@ def test_a_facade_is_ready_when_its_port_serves_even_without_its_broker(manager)
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         url = f"http://127.0.0.1:{closed.getsockname()[1]}"
-        facade = Facade(url, wait=False, NOTIFY_SOCKET=manager.name, WATCHDOG_USEC="9000000")
-        try:
+        with Facade(url, wait=False, NOTIFY_SOCKET=manager.name, WATCHDOG_USEC="9000000") as facade:
             assert manager.receive() == {"READY": "1", "STATUS": f"Serving on {facade.address}"}
             assert is_listening(facade.port)
             assert [manager.receive() for _ in range(2)] == [{"WATCHDOG": "1"}] * 2
             assert facade.stop() == 0
             assert manager.rest()[-1]["STOPPING"] == "1"
-        finally:
-            facade.kill()

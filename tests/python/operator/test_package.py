@@ -43,11 +43,8 @@ def build_id(program):
 
 
 def check_readme_with(program, directory):
-    broker = Broker(directory / "data", program=program)
-    try:
+    with Broker(directory / "data", program=program) as broker:
         check_readme(program, broker.url.rpartition(":")[2])
-    finally:
-        broker.kill()
 
 
 def test_the_checksums_are_those_of_all_four_files(release):

@@ -14,10 +14,11 @@ import pytest
 from conftest import TIMEOUT_S, eventually, free_ports
 from credentials import certify
 from kafka_batches import batch
-from kafka_facade import address_settings, is_listening
+from kafka_facade import is_listening
 from kafka_wire import Wire, ok
 from package_release import clean_debian, run, shared_release
 
+from perf.lib.harness.broker import address_settings
 from perf.lib.place import ROOT
 
 pytestmark = pytest.mark.full

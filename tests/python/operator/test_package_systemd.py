@@ -7,10 +7,10 @@ import shutil
 import pytest
 from conftest import eventually, private_server
 from credentials import certify
-from kafka_cluster import query
 from package_machine import booted
 from package_release import check_readme, clean_debian, run, shared_release
 
+from perf.lib.harness.postgres import query
 from perf.lib.place import ROOT
 
 pytestmark = pytest.mark.full

@@ -20,9 +20,8 @@ TYPES = {".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml", 
 @pytest.fixture(scope="module")
 def url(tmp_path_factory):
     """The address of a broker that wants tokens. These tests send none."""
-    broker = Broker(tmp_path_factory.mktemp("page"), settings={"JWT_ENABLED": "true", "JWT_SECRET": SECRET})
-    yield broker.url
-    broker.kill()
+    with Broker(tmp_path_factory.mktemp("page"), settings={"JWT_ENABLED": "true", "JWT_SECRET": SECRET}) as broker:
+        yield broker.url
 
 
 def fetch(url, method="GET", **headers):

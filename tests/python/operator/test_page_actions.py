@@ -5,8 +5,10 @@ import json
 
 import pytest
 from credentials import TENANTS, token
-from dashboard import SCRIPT, TOKENS, audited, fail, pop, proxy, push, serve
+from dashboard import SCRIPT, TOKENS, audited, fail, pop, proxy, push
 from job_site import Jobs, names
+
+from perf.lib.harness.http_server import HttpServer
 
 pytestmark = pytest.mark.full
 
@@ -48,7 +50,7 @@ def test_another_origin_can_neither_frame_the_page_nor_act_but_the_page_can(node
         html = f"""<iframe name=page src="{url}/"></iframe><iframe name=answer></iframe>
             <form method=post enctype=text/plain target=answer><input></form>"""
         other = stack.enter_context(contextlib.closing(browser.new_page()))
-        other.goto(stack.enter_context(serve(lambda _: (200, [("content-type", "text/html")], html.encode()))))
+        other.goto(stack.enter_context(HttpServer(lambda _: (200, {"content-type": "text/html"}, html.encode()))).url)
         assert other.frames[1].url.startswith("chrome-error:")
         for action, route, body in [
             ("dlq_redrive", "dlq/redrive", {"queue": "orders"}),

@@ -2,7 +2,6 @@
 
 import contextlib
 import json
-import subprocess
 import time
 import urllib.error
 import urllib.parse
@@ -19,6 +18,8 @@ from kafka_node import OPERATOR
 from kafka_wire import TOPIC
 from tier_direct import DirectSite, Writer
 from tier_s3 import MemoryBucket, error
+
+from perf.lib.harness.postgres import query
 
 pytestmark = pytest.mark.full
 
@@ -227,16 +228,12 @@ def test_it_says_that_the_database_is_away(start_node, open_tab, database):
     tab = open_tab(node.url)
     tab.sees("#totals", "DatabasePostgreSQL")
     allow = f'ALTER DATABASE "{address.path[1:]}" ALLOW_CONNECTIONS '
-    psql(server, allow + "false")
-    psql(server, f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{address.path[1:]}'")
+    query(server, allow + "false")
+    query(server, f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{address.path[1:]}'")
     tab.sees("#notices", "The database cannot be reached")
     tab.sees("#queues .remark", "stale")
-    psql(server, allow + "true")
+    query(server, allow + "true")
     tab.sees("#state", "Healthy")
-
-
-def psql(url, statement):
-    subprocess.run(["psql", url, "--command", statement], check=True, capture_output=True, timeout=TIMEOUT_S)
 
 
 def test_refusals_and_a_slow_request_show_with_their_reasons(node, open_tab):

@@ -5,11 +5,13 @@ import itertools
 import os
 
 import pytest
-from conftest import eventually, free_ports
-from credentials import SECRET, token
+from conftest import eventually
+from credentials import token
 from dashboard import SCRIPT, TOKENS, audited, fail, proxy, push
 from job_site import Jobs, names
 from mesh_nodes import IDS, PATIENT
+
+from perf.lib.harness.broker import mesh_settings
 
 pytestmark = pytest.mark.full
 
@@ -17,14 +19,9 @@ pytestmark = pytest.mark.full
 @pytest.fixture
 def start_three(start_node, database):
     def start(first_program=None, **settings):
-        ports = free_ports(3)
         nodes = [
-            start_node(
-                "http", program=program, DATABASE_URL=database, QUEEN_SERVER_ID=name, QUEEN_SYNC_SECRET=SECRET,
-                QUEEN_MESH_BIND_ADDR="127.0.0.1", QUEEN_MESH_PORT=str(port), **PATIENT, **settings,
-                QUEEN_MESH_PEERS=",".join(f"127.0.0.1:{other}" for other in ports if other != port),
-            )
-            for name, port, program in zip(IDS, ports, [first_program, None, None], strict=True)
+            start_node("http", program=program, DATABASE_URL=database, **mesh, **PATIENT, **settings)
+            for mesh, program in zip(mesh_settings(IDS), [first_program, None, None], strict=True)
         ]
         eventually("all members", lambda: all(len(node.call("GET", "live")["members"]) == 3 for node in nodes))
         return nodes

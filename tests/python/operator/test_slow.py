@@ -20,8 +20,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from conftest import TIMEOUT_S, eventually
 from credentials import SECRET, TENANTS, token
+from deployment import Deployment
 from kafka_batches import batch
-from kafka_facade import frozen
 from kafka_node import OPERATOR, Node
 from kafka_wire import TOPIC, encode, fetch_request, frame, metadata_request, ok, produce_request
 from mesh_nodes import nodes  # noqa: F401
@@ -37,16 +37,8 @@ HOLD_US = HOLD_S * 1e6
 @pytest.fixture
 def start(tmp_path):
     """Starts brokers. They have one data shard, unless a test says otherwise."""
-    started = []
-
-    def start(**settings):
-        started.append(Node(tmp_path / str(len(started)), **{"QUEEN_DATA_CPUS": str(CORE), **settings}))
-        return started[-1]
-
-    yield start
-    for node in started:
-        node.kill()
-        print("".join(node.log))
+    with Deployment(Node, tmp_path / "started", QUEEN_DATA_CPUS=str(CORE)) as deployment:
+        yield deployment.start
 
 
 def slow(node):
@@ -179,7 +171,7 @@ def test_the_time_before_a_sleeping_shard_gets_its_core_shows_as_kernel(start, d
 
     def requests():
         # On new connections, which have to be accepted first.
-        with frozen(node._process.pid):
+        with node.frozen():
             wire = node.connect()
             wire.send(metadata_request([]))
             connection = http.client.HTTPConnection(node.url.removeprefix("http://"), timeout=TIMEOUT_S)
@@ -320,7 +312,7 @@ def test_a_broker_that_stands_still_shows_as_peer(nodes):  # noqa: F811
 
     def pushes():
         # Some of these queues belong to the second broker.
-        with ThreadPoolExecutor(16) as pool, frozen(second._process.pid):
+        with ThreadPoolExecutor(16) as pool, second.frozen():
             for number in range(16):
                 pool.submit(push, number)
             time.sleep(HOLD_S)

@@ -11,9 +11,10 @@ import pytest
 from conftest import TIMEOUT_S, Broker, eventually, free_ports
 from credentials import certify
 from kafka_batches import batch
-from kafka_facade import address_settings, is_listening
+from kafka_facade import is_listening
 from kafka_wire import Wire, ok
 
+from perf.lib.harness.broker import address_settings
 from perf.lib.place import ROOT
 
 # Without root's capabilities, as in a container.
@@ -51,7 +52,7 @@ def test_the_seccomp_profile_names_every_call_that_is_made(tmp_path, monkeypatch
         for value in values:
             wire.append(batch(value))
         assert wire.values() == values
-        broker._process.send_signal(signal.SIGHUP)
+        broker.process.send_signal(signal.SIGHUP)
         command("status")
         command("doctor", statuses=(0, 1, 2))
         command("backup", unlisted / "backup")

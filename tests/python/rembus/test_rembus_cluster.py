@@ -2,10 +2,12 @@
 
 import urllib.request
 
-from conftest import TIMEOUT_S, eventually, eventually_async, free_ports
+from conftest import TIMEOUT_S, eventually, eventually_async
 from mesh_nodes import IDS, PATIENT, call, is_connected
 from rembus_fixtures import start  # noqa: F401
 from rembus_link import ACK, ACKED, PUBLICATION, Link, new_id, url
+
+from perf.lib.harness.broker import mesh_settings
 
 
 async def publish(link, topic, value):
@@ -24,20 +26,11 @@ def topic_count(node):
 
 
 async def test_linked_members_queue_a_message_once_and_another_cluster_gets_its_own(start):  # noqa: F811
-    ports, brokers, links = free_ports(5), [], []
+    brokers, links = [], []
     # The last two are another cluster, with the same ids. All link to the first broker.
-    for cluster in (ports[:3], ports[3:]):
-        for node_id, port in zip(IDS, cluster):
-            brokers.append(start(
-                QUEEN_SERVER_ID=node_id,
-                QUEEN_MESH_PORT=str(port),
-                QUEEN_MESH_BIND_ADDR="127.0.0.1",
-                QUEEN_MESH_PEERS=",".join(f"127.0.0.1:{other}" for other in cluster if other != port),
-                QUEEN_SYNC_SECRET="what all of them know",
-                QUEEN_REMBUS_NAME=f"broker-{port}",
-                **({"QUEEN_REMBUS_LINKS": url(brokers[0])} if brokers else {}),
-                **PATIENT,
-            ))
+    for mesh in mesh_settings(IDS) + mesh_settings(IDS[:2]):
+        above = {"QUEEN_REMBUS_LINKS": url(brokers[0])} if brokers else {}
+        brokers.append(start(**mesh, **PATIENT, **above, QUEEN_REMBUS_NAME=f"broker-{len(brokers)}"))
     for node in brokers[:3]:
         eventually("all members", lambda node=node: is_connected(node))
     above, below, _, outsider, _ = brokers

@@ -47,11 +47,11 @@ async def test_each_call_runs_once_and_is_answered_if_there_is_another_route(bro
     in_flight = 16
     for _ in range(in_flight):
         await call()
-    while stopping._process.poll() is None:
+    while stopping.is_running():
         assert (await caller.receive_kind(RESPONSE))[2] == OK
         await call()
         if len(asked) == 100:
-            stopping._process.send_signal(signal.SIGTERM)
+            stopping.process.send_signal(signal.SIGTERM)
     for _ in range(in_flight):
         assert (await caller.receive_kind(RESPONSE))[2] == OK
     for worker in workers:
@@ -70,7 +70,7 @@ async def test_a_call_that_may_have_run_fails_and_does_not_run_again(brokers, en
     await caller.send(CALL, slow, "work", None, [])
     assert (await first.receive_kind(CALL))[1] == slow
     if ends == "the broker":
-        far._process.send_signal(signal.SIGTERM)
+        far.process.send_signal(signal.SIGTERM)
     else:
         await first.socket.close()
     assert await caller.receive_kind(RESPONSE) == [RESPONSE, slow, UNAVAILABLE, "work"]
@@ -93,7 +93,7 @@ async def test_a_stopping_broker_passes_on_every_publication_that_it_has_acked(b
                 await link.send(PUBLICATION | ACKED, new_id(), "news", [1])
                 acked.add((await link.receive_kind(ACK))[1])
                 if len(acked) == 100:
-                    stopping._process.send_signal(signal.SIGTERM)
+                    stopping.process.send_signal(signal.SIGTERM)
 
     # Eight links reach both shards.
     await asyncio.gather(*[publish(await Link.open(stopping)) for _ in range(8)])

@@ -9,9 +9,10 @@ import sqlite3
 import threading
 
 import pytest
-from backups import VALUE_BYTES, back_up, backed_up, files, serving, value
+from backups import VALUE_BYTES, back_up, backed_up, files, value
 from conftest import eventually
 from kafka_batches import batch, values
+from kafka_node import Node
 from kafka_wire import ok
 from store_features import catch_up
 
@@ -20,7 +21,7 @@ from store_features import catch_up
 def restored(backup):
     """A broker on a copy of the backup."""
     copy = shutil.copytree(backup, backup.with_name("restored"))
-    with serving(copy) as node:
+    with Node(copy) as node:
         yield node
     shutil.rmtree(copy)
 
@@ -33,7 +34,7 @@ def data(tmp_path):
 @pytest.fixture
 def source(data):
     """A connection to a broker that has three values in a file."""
-    with serving(data) as node:
+    with Node(data) as node:
         wire = node.connect()
         wire.create()
         for number in range(3):
@@ -88,12 +89,12 @@ def test_a_repeated_backup_copies_only_what_has_changed_and_drops_what_is_gone(s
 
 
 def test_a_file_of_the_same_name_is_replaced_after_the_store_has_gone_back(data, tmp_path):
-    with serving(data) as node:
+    with Node(data) as node:
         node.connect().create()
     backed_up(data, tmp_path / "empty")
     for number in (6, 7):
         shutil.rmtree(data)
-        with serving(shutil.copytree(tmp_path / "empty", data)) as node:
+        with Node(shutil.copytree(tmp_path / "empty", data)) as node:
             node.connect().append(batch(value(number)))
             assert backed_up(data, tmp_path / "backup")["filesCopied"] == 1
     with restored(tmp_path / "backup") as copy:
@@ -104,7 +105,7 @@ def test_a_new_store_in_the_same_place_does_not_replace_the_backup(source, data,
     source[0].kill()
     backed_up(data, tmp_path / "backup")
     shutil.rmtree(data)
-    with serving(data):
+    with Node(data):
         refused = back_up(data, tmp_path / "backup")
     assert refused.returncode == 2 and "the backup of another store" in refused.stderr
     assert files(tmp_path / "backup")
@@ -160,7 +161,7 @@ def test_a_file_whose_loss_was_accepted_stays_in_the_backup(source, data, tmp_pa
     backed_up(data, backup)
     file = data / "bodies" / files(backup)[0]
     away = file.rename(tmp_path / "away")
-    with serving(data, QUEEN_ACCEPT_LOST_BODIES="true") as node:
+    with Node(data, QUEEN_ACCEPT_LOST_BODIES="true") as node:
         node.push("after the rows of the files", queue="other")
         if is_put_back:
             away.rename(file)
@@ -173,7 +174,7 @@ def test_a_file_whose_loss_was_accepted_stays_in_the_backup(source, data, tmp_pa
 def test_a_backup_refuses_what_it_would_destroy_or_miss(source, data, tmp_path):
     backup, used, other = tmp_path / "backup", tmp_path / "used", tmp_path / "other"
     backed_up(data, backup)
-    with serving(shutil.copytree(backup, used)), serving(other):
+    with Node(shutil.copytree(backup, used)), Node(other):
         pass
     for refused, fault in [
         (back_up(tmp_path / "none", tmp_path / "new"), "has no queen.db"),

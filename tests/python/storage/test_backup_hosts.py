@@ -9,9 +9,10 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from backups import back_up, backed_up, serving, value
+from backups import back_up, backed_up, value
 from conftest import TIMEOUT_S
 from kafka_batches import batch
+from kafka_node import Node
 from spool_node import SpoolNode
 
 # Root then obeys permissions as any owner does.
@@ -27,7 +28,7 @@ def queen(data_dir, *arguments, prefix=(), **settings):
 @pytest.fixture
 def data(tmp_path):
     """The directory of a stopped broker, with a small message and a body in a file."""
-    with serving(tmp_path / "data") as node:
+    with Node(tmp_path / "data") as node:
         node.push({"amount": 1000}, queue="payments")
         wire = node.connect()
         wire.create()
@@ -51,7 +52,7 @@ def test_a_changed_bit_in_a_small_message_fails_the_check(data, tmp_path):
 
 def test_a_backup_without_a_checksum_or_that_a_broker_has_served_from_is_restored(data, tmp_path):
     backed_up(data, tmp_path / "older")
-    with serving(shutil.copytree(tmp_path / "older", tmp_path / "served")) as node:
+    with Node(shutil.copytree(tmp_path / "older", tmp_path / "served")) as node:
         node.push("more", queue="payments")
         node.stop()
     (tmp_path / "older/queen.checksum").unlink()
@@ -91,8 +92,7 @@ def test_a_backup_in_an_open_directory_is_as_private_as_the_store(data, tmp_path
 @pytest.mark.parametrize("is_elsewhere", [False, True])
 def test_a_backup_says_that_it_lacks_the_pushes_in_the_spool(tmp_path, is_elsewhere):
     settings = {"FILE_BUFFER_DIR": str(tmp_path / "spool")} if is_elsewhere else {}
-    node = SpoolNode(tmp_path / "data", QUEEN_SPOOL_ON_MAINTENANCE="true", **settings)
-    try:
+    with SpoolNode(tmp_path / "data", QUEEN_SPOOL_ON_MAINTENANCE="true", **settings) as node:
         node.maintenance(True)
         node.buffer("waits")
         done = back_up(tmp_path / "data", tmp_path / "backup", **settings)
@@ -101,8 +101,6 @@ def test_a_backup_says_that_it_lacks_the_pushes_in_the_spool(tmp_path, is_elsewh
         node.drain()
         done = back_up(tmp_path / "data", tmp_path / "backup", **settings)
         assert (done.stderr, json.loads(done.stdout)["spooledBytes"]) == ("", 0)
-    finally:
-        node.kill()
 
 
 def test_a_damaged_row_is_taken_from_the_earlier_backup_or_reported(data, tmp_path):

@@ -18,12 +18,13 @@ import pytest
 from conftest import TIMEOUT_S, eventually
 from encrypted_queues import KEY, NEW_KEY, OLD_ID, OLD_KEY, PREVIOUS, configure, ids_in_use, keys, messages, refusal
 from kafka_batches import TIME_MS, batch
-from kafka_cluster import query
 from kafka_wire import TOPIC, ok
 from outages import Postgres
 from rembus_link import ACK, ACKED, PUBLICATION, Link, new_id
 from spool_node import SpoolNode
-from store_features import catch_up, logged
+from store_features import catch_up
+
+from perf.lib.harness.postgres import query
 
 # Enough for a body to leave its row.
 LARGE_BYTES = 300_000
@@ -39,7 +40,7 @@ def store(request):
 def restart(node, key=None, previous=None):
     """Stops a node in good order, and starts it with these keys."""
     assert node.stop() == 0
-    node._settings |= {KEY: key or "", PREVIOUS: previous or ""}
+    node.settings |= {KEY: key or "", PREVIOUS: previous or ""}
     node.restart()
 
 
@@ -131,8 +132,8 @@ def test_a_marker_rests_on_disk_only_without_encryption(request, start_node, kin
 
     def directory_of_database():
         if not store:
-            return node._data_dir
-        assert not found_in(node._data_dir, marker)
+            return node.data_dir
+        assert not found_in(node.data_dir, marker)
         query(store["DATABASE_URL"], "CHECKPOINT")
         return query(store["DATABASE_URL"], "SHOW data_directory")
 
@@ -144,9 +145,9 @@ def test_a_marker_rests_on_disk_only_without_encryption(request, start_node, kin
         record = query(store["DATABASE_URL"], "SELECT encode(record, 'escape') FROM queen.dead_letter").encode()
         assert query(store["DATABASE_URL"], "SELECT count(holder) FROM queen.segment") == "2"
     else:
-        with contextlib.closing(sqlite3.connect(node._data_dir / "queen.db")) as file:
+        with contextlib.closing(sqlite3.connect(node.data_dir / "queen.db")) as file:
             [(record,)] = file.execute("SELECT record FROM dead_letter")
-        assert found_in(node._data_dir / "bodies", marker) >= expected(*large)
+        assert found_in(node.data_dir / "bodies", marker) >= expected(*large)
     assert (marker["letter"].encode() in record) != is_encrypted
 
     # Everything is read from the disk by a process with another salt, and what is written from there is encrypted too.
@@ -183,7 +184,7 @@ def test_a_broker_without_the_key_refuses_and_loses_nothing(start_node, store):
         restart(node, key)
         missing = [(it["id"], it["queues"]) for it in keys(node)["keysInUse"] if it["missing"]]
         assert missing == [(OLD_ID, 1)]
-        logged(node, OLD_ID)
+        node.logged(OLD_ID)
         for call in (
             lambda: node.push("refused"),
             lambda: node.call("POST", "transaction", {"operations": [push]}),
@@ -280,7 +281,7 @@ def test_an_encrypted_message_becomes_an_encrypted_dead_letter_after_the_option_
         restart(node, OLD_KEY)
     bury(node, TOPIC)
     assert [letter["data"] for letter in letters(node, TOPIC)] == [payload]
-    assert not found_in(node._data_dir, {"letter": marker})
+    assert not found_in(node.data_dir, {"letter": marker})
 
 
 def test_a_queue_whose_key_is_lost_can_be_deleted_and_made_again(start_node):
@@ -305,7 +306,7 @@ def test_old_payloads_are_encrypted_once_there_is_a_key_and_follow_it_when_it_ch
     schedule(node, TOPIC, "pending", "later")
     restart(node, OLD_KEY)
     assert configure(node)["encryptionActive"] is False
-    logged(node, "the store feature encryption is off")
+    node.logged("the store feature encryption is off")
     node.push(payloads[0])
     payloads.append(payloads[0])
     assert messages(node) == [(payload, False) for payload in payloads] and keys(node)["queuesWithPlaintext"] == 1
@@ -320,7 +321,7 @@ def test_old_payloads_are_encrypted_once_there_is_a_key_and_follow_it_when_it_ch
     restart(node, NEW_KEY)
     assert messages(node) == [*((payload, True) for payload in payloads), ("plain", False)]
     assert ([letter["data"] for letter in letters(node, TOPIC)], peek(node, TOPIC, "pending")) == (["dead"], "later")
-    with contextlib.closing(sqlite3.connect(node._data_dir / "queen.db")) as file:
+    with contextlib.closing(sqlite3.connect(node.data_dir / "queen.db")) as file:
         copies = file.execute("SELECT record FROM dead_letter UNION ALL SELECT payload FROM timer").fetchall()
     assert [copy[:2] for (copy,) in copies] == 2 * [b"\xff\xff"]
 
@@ -341,7 +342,7 @@ def test_bodies_that_are_swapped_between_rows_are_damaged(start_node):
     node.push("first")
     node.push("other")
     node.stop()
-    with contextlib.closing(sqlite3.connect(node._data_dir / "queen.db")) as file, file:
+    with contextlib.closing(sqlite3.connect(node.data_dir / "queen.db")) as file, file:
         bodies = file.execute("SELECT data, 1 - base FROM segment").fetchall()
         file.executemany("UPDATE segment SET data = ? WHERE base = ?", bodies)
     node.restart()
@@ -357,13 +358,13 @@ def test_with_the_key_a_damaged_row_is_reported_and_never_replaces_a_sound_backu
     assert node.stop() == 0
 
     def damage(*arguments):
-        environment = {"QUEEN_DATA_DIR": str(node._data_dir), KEY: NEW_KEY, PREVIOUS: OLD_KEY}
+        environment = {"QUEEN_DATA_DIR": str(node.data_dir), KEY: NEW_KEY, PREVIOUS: OLD_KEY}
         done = subprocess.run([os.environ["QUEEN_BIN"], *arguments], env=environment, capture_output=True, timeout=TIMEOUT_S, check=False)
         return done.returncode, json.loads(done.stdout)["damagedSegments"]
 
     earlier, fresh = tmp_path / "earlier", tmp_path / "fresh"
     assert damage("backup", earlier) == (0, 0)
-    with contextlib.closing(sqlite3.connect(node._data_dir / "queen.db")) as file, file:
+    with contextlib.closing(sqlite3.connect(node.data_dir / "queen.db")) as file, file:
         [(body,)] = file.execute("SELECT data FROM segment")
         file.execute("UPDATE segment SET data = ?", [body[:10] + bytes([body[10] ^ 1]) + body[11:]])
     assert damage("backup", fresh) == damage("restore", fresh, "--check") == (1, 1)
@@ -380,14 +381,14 @@ def test_a_backup_is_checked_and_restored_without_the_key(start_node, tmp_path):
         node.push(payload)
 
     def queen(*arguments):
-        command, environment = [os.environ["QUEEN_BIN"], *arguments], {"QUEEN_DATA_DIR": str(node._data_dir)}
+        command, environment = [os.environ["QUEEN_BIN"], *arguments], {"QUEEN_DATA_DIR": str(node.data_dir)}
         output = subprocess.check_output(command, env=environment, stderr=subprocess.STDOUT, text=True, timeout=TIMEOUT_S)
         assert json.loads(output.splitlines()[-1])["damagedSegments"] == 0
 
     queen("backup", tmp_path / "backup")
     assert not found_in(tmp_path / "backup", markers)
     node.stop()
-    node._data_dir = tmp_path / "restored"
+    node.data_dir = tmp_path / "restored"
     queen("restore", tmp_path / "backup")
     node.restart()
     assert node.pop_data(2) == list(markers.values())
@@ -440,8 +441,8 @@ def test_the_queues_that_had_the_option_in_a_release_are_encrypted_when_the_feat
 
 @pytest.mark.full
 def test_nothing_is_written_in_plain_around_an_outage_of_the_database(own_server, tmp_path):
-    node, server = SpoolNode(tmp_path, DATABASE_URL=own_server, **{KEY: OLD_KEY}), Postgres(own_server)
-    try:
+    server = Postgres(own_server)
+    with SpoolNode(tmp_path, DATABASE_URL=own_server, **{KEY: OLD_KEY}) as node:
         configure(node)
         node.push("before")
         with server.away(node):
@@ -451,8 +452,6 @@ def test_nothing_is_written_in_plain_around_an_outage_of_the_database(own_server
             node.restart()
         node.push("after a start without the database")
         assert messages(node) == [("before", True), ("after", True), ("after a start without the database", True)]
-    finally:
-        node.kill()
 
 
 class Client(threading.Thread):

@@ -10,10 +10,11 @@ import pytest
 from conftest import TIMEOUT_S, eventually
 from encrypted_queues import KEY, NEW_KEY, OLD_ID, OLD_KEY, PREVIOUS, configure, ids_in_use, keys, messages
 from kafka_batches import batch
-from kafka_cluster import query
 from kafka_wire import TOPIC, ok
 from outages import Postgres
 from spool_node import SpoolNode
+
+from perf.lib.harness.postgres import query
 
 REQUIRED = "QUEEN_ENCRYPTION_REQUIRED"
 HOUR_MS = 3_600_000
@@ -23,14 +24,7 @@ HOUR_MS = 3_600_000
 def start(tmp_path):
     """Starts brokers without a Kafka port."""
     with contextlib.ExitStack() as nodes:
-
-        def start(name="node", **settings):
-            node = SpoolNode(tmp_path / name, **settings)
-            nodes.callback(lambda: print("".join(node.log)))
-            nodes.callback(node.kill)
-            return node
-
-        yield start
+        yield lambda name="node", **settings: nodes.enter_context(SpoolNode(tmp_path / name, **settings))
 
 
 def queen(node, *arguments):
@@ -104,7 +98,7 @@ def test_a_spooled_push_lists_its_key_and_stays_encrypted_although_its_queue_is_
     node.maintenance(True)
     node.buffer("secret")
     node.call("DELETE", "resources/queues/q")
-    node.restart_with(**{KEY: NEW_KEY, PREVIOUS: OLD_KEY})
+    node.restart(**{KEY: NEW_KEY, PREVIOUS: OLD_KEY})
     assert {"id": OLD_ID, "queues": 0, "written": False, "spooled": True, "missing": False} in keys(node)["keysInUse"]
     node.drain()
     assert messages(node, "q") == [("secret", True)]
@@ -153,7 +147,7 @@ def test_what_a_broker_without_the_key_has_spooled_is_counted_and_stored_in_orde
     node.push(0, partition="Default", queue="q")
     query(own_server, "DELETE FROM queen.queue_key WHERE key_id = 0")
     with Postgres(own_server).away(node):
-        node.restart_with(**{KEY: ""})
+        node.restart(**{KEY: ""})
         node.buffer(1, 2, 3, 4)
         node.buffer("served", queue="other")
     node.wait_until_drained()
@@ -161,7 +155,7 @@ def test_what_a_broker_without_the_key_has_spooled_is_counted_and_stored_in_orde
     node.restart()
     eventually("a count", lambda: keys(node)["queuesWithPlaintext"] == 1)
     node.maintenance(True)
-    node.restart_with(**{KEY: OLD_KEY})
+    node.restart(**{KEY: OLD_KEY})
     node.buffer(5)
     node.drain()
     assert (messages(node, "q"), node.files("failed")) == ([(number, True) for number in range(6)], [])
@@ -170,7 +164,7 @@ def test_what_a_broker_without_the_key_has_spooled_is_counted_and_stored_in_orde
 def test_where_it_is_required_every_queue_is_encrypted_whatever_clients_say(start_node, store):
     node = start_node(**store, **{KEY: OLD_KEY})
     node.push("old", queue="old")
-    node._settings[REQUIRED] = "true"
+    node.settings[REQUIRED] = "true"
     node.restart()
     assert configure(node, "refused", encryptionEnabled=False)["encryptionActive"]
     assert node.call("POST", "configure", {"queue": "refused", "mode": "replace", "options": {}})["encryptionActive"]
@@ -187,7 +181,7 @@ def test_where_it_is_required_every_queue_is_encrypted_whatever_clients_say(star
     eventually("the option", lambda: all(has_the_option(node, it) for it in ("old", "refused", "pushed", "later", TOPIC)))
     if not store:
         eventually("the old message", lambda: messages(node, "old") == [("old", True), ("new", True)])
-        with contextlib.closing(sqlite3.connect(node._data_dir / "queen.db")) as file:
+        with contextlib.closing(sqlite3.connect(node.data_dir / "queen.db")) as file:
             assert file.execute("SELECT substr(record, 1, 2) FROM dead_letter").fetchall() == [(b"\xff\xff",)]
 
 
@@ -213,5 +207,5 @@ def test_each_body_has_a_subkey_of_its_own(start):
     for payload in range(3):
         node.push(payload)
     assert node.stop() == 0
-    with contextlib.closing(sqlite3.connect(node._data_dir / "queen.db")) as file:
+    with contextlib.closing(sqlite3.connect(node.data_dir / "queen.db")) as file:
         assert file.execute("SELECT count(DISTINCT substr(data, -40, 16)) FROM segment").fetchone() == (3,)

@@ -8,19 +8,14 @@ import time
 import pytest
 from conftest import TIMEOUT_S, eventually, fresh_database
 from holding_proxy import HoldingProxy
-from kafka_cluster import query
 from spool_node import SpoolNode, item
 from store_features import pooled  # noqa: F401
 
+from perf.lib.harness.postgres import query
 
-@contextlib.contextmanager
+
 def serving(directory, url):
-    node = SpoolNode(directory, DATABASE_URL=url)
-    try:
-        yield node
-    finally:
-        node.kill()
-        print("".join(node.log))
+    return SpoolNode(directory, DATABASE_URL=url)
 
 
 def schedule(node, key):
@@ -66,8 +61,7 @@ def test_a_copy_without_its_sequences_numbers_new_rows_above_the_old_ones(tmp_pa
 @pytest.mark.parametrize(("part", "is_pooled"), [("request", False), ("sync", False), ("answer", False), ("sync", True)])
 def test_a_partition_goes_on_when_a_proxy_holds_its_commit(tmp_path, request, time_factor, part, is_pooled):
     with contextlib.ExitStack() as stack:
-        proxy = HoldingProxy(request.getfixturevalue("pooled" if is_pooled else "database"))
-        stack.callback(proxy.close)
+        proxy = stack.enter_context(HoldingProxy(request.getfixturevalue("pooled" if is_pooled else "database")))
         node = stack.enter_context(serving(tmp_path, proxy.url))
         assert node.offer(item("first")) == "queued"
         proxy.hold(b"held-for-good", part)
@@ -86,7 +80,7 @@ def put(node, key, value):
 def test_keys_go_on_when_another_broker_hangs_before_its_commit(tmp_path, database, time_factor):
     with (
         concurrent.futures.ThreadPoolExecutor() as pool,
-        contextlib.closing(HoldingProxy(database)) as proxy,
+        HoldingProxy(database) as proxy,
         serving(tmp_path / "hung", proxy.url) as hung,
         serving(tmp_path / "other", database) as other,
     ):
@@ -104,7 +98,7 @@ def test_keys_go_on_when_another_broker_hangs_before_its_commit(tmp_path, databa
 def test_a_large_commit_on_a_slow_link_is_ended_neither_by_its_broker_nor_by_one_that_waits(tmp_path, database, time_factor):
     with (
         concurrent.futures.ThreadPoolExecutor() as pool,
-        contextlib.closing(HoldingProxy(database)) as proxy,
+        HoldingProxy(database) as proxy,
         serving(tmp_path / "far", proxy.url) as far,
         serving(tmp_path / "other", database) as other,
     ):

@@ -16,14 +16,16 @@ import threading
 from pathlib import Path
 
 import pytest
-from backups import back_up, backed_up, files, serving, value
+from backups import back_up, backed_up, files, value
 from confluent_kafka import Consumer, TopicPartition
-from conftest import POSTGRES, TIMEOUT_S, eventually, fresh_database
+from conftest import TIMEOUT_S, eventually, fresh_database
 from kafka_batches import batch
 from kafka_epochs import end_of
 from kafka_groups import Group
+from kafka_node import Node
 from kafka_wire import ok
 
+from perf.lib.harness.postgres import postgres_programs
 from perf.lib.place import ROOT
 
 NOBODY = 65534
@@ -53,7 +55,7 @@ def content(directory):
 
 
 def values_in(data_dir):
-    with serving(data_dir) as node:
+    with Node(data_dir) as node:
         return node.connect().values()
 
 
@@ -61,7 +63,7 @@ def values_in(data_dir):
 def template(tmp_path_factory):
     """A backup with two values and a small message, and the directory of its broker, which was killed after a third."""
     root = tmp_path_factory.mktemp("template")
-    with serving(root / "data") as node:
+    with Node(root / "data") as node:
         wire = node.connect()
         wire.create()
         node.push("small", queue="other")
@@ -84,8 +86,7 @@ def data(template, tmp_path):
 
 
 def postgres_tool(name, *arguments):
-    programs = subprocess.check_output([POSTGRES, "bin"], text=True).strip()
-    subprocess.run([Path(programs, name), *arguments], check=True, timeout=TIMEOUT_S)
+    subprocess.run([postgres_programs() / name, *arguments], check=True, timeout=TIMEOUT_S)
 
 
 @pytest.fixture
@@ -106,7 +107,7 @@ def test_all_that_was_acknowledged_before_a_backup_under_load_is_restored_elsewh
             send(acknowledged[protocol])
             acknowledged[protocol] += 1
 
-    with serving(tmp_path / "data", **store) as node, concurrent.futures.ThreadPoolExecutor() as pool:
+    with Node(tmp_path / "data", **store) as node, concurrent.futures.ThreadPoolExecutor() as pool:
         wire = node.connect()
         ok(wire.create())
         loads = [
@@ -132,7 +133,7 @@ def test_all_that_was_acknowledged_before_a_backup_under_load_is_restored_elsewh
         postgres_tool("pg_restore", "--single-transaction", "--no-owner", f"--dbname={other_store['DATABASE_URL']}", archive)
     else:
         assert restored(archive, tmp_path / "elsewhere")["messages"] >= sum(before.values())
-    with serving(tmp_path / "elsewhere", **other_store) as node:
+    with Node(tmp_path / "elsewhere", **other_store) as node:
 
         def drain(group):
             route = f"pop/queue/jobs?consumerGroup={group}&subscriptionMode=all&autoAck=true&batch=1000"
@@ -181,7 +182,7 @@ def test_a_terminal_gets_a_question_and_a_table(backup, data, answer):
 def test_each_restore_begins_a_higher_leader_epoch_where_the_backup_ends(backup, data):
     def epoch_after_restore():
         restored(backup, data, "--yes")
-        with serving(data) as node:
+        with Node(data) as node:
             wire = node.connect()
             assert wire.append(batch(b"new", b"newer")) == 2
             epoch = wire.describe().partitions[0].leader_epoch
@@ -196,7 +197,7 @@ def test_each_restore_begins_a_higher_leader_epoch_where_the_backup_ends(backup,
 def test_a_restored_store_replaces_no_backup_but_the_one_that_it_came_from(data, tmp_path):
     monday, tuesday = tmp_path / "monday", tmp_path / "tuesday"
     backed_up(data, monday)
-    with serving(data) as node:
+    with Node(data) as node:
         node.push("on Tuesday")
     backed_up(data, tuesday)
     restored(monday, data, "--yes")
@@ -272,7 +273,7 @@ def test_damaged_messages_are_found_before_anything_is_replaced(backup, data, da
     assert_fails(restore(backup, data, "--yes"), 1, "--accept-damage")
     assert content(data) == old
     assert not restored(backup, data, "--yes", "--accept-damage")["isSound"]
-    with serving(data) as node:
+    with Node(data) as node:
         assert node.connect().append(batch(b"next")) == 2
 
 
@@ -293,7 +294,7 @@ def test_a_restore_refuses_what_is_no_backup_or_in_use(backup, data, tmp_path):
         database.execute("PRAGMA user_version = 99")
     (begun / "incomplete").mkdir(parents=True)
     (begun / "queen.backup").touch()
-    with serving(data):
+    with Node(data):
         assert_fails(restore(backup, data, "--yes"), 2, "is locked by process")
         assert_fails(restore(data, new), 2, "a running broker")
         assert restored(backup, data, "--check")["isSound"]
@@ -348,7 +349,7 @@ def test_a_running_kafka_consumer_goes_back_to_where_the_backup_ends(data, tmp_p
     def read(count):
         return [eventually("a record", lambda: consumer.poll(1)).value() for _ in range(count)]
 
-    with serving(data) as node:
+    with Node(data) as node:
         wire = node.connect()
         ok(wire.create("events"))
         wire.append(batch(b"kept"), topic="events")
@@ -361,7 +362,7 @@ def test_a_running_kafka_consumer_goes_back_to_where_the_backup_ends(data, tmp_p
             node.kill()
             restored(tmp_path / "backup", data, "--yes")
             # New records pass the consumer's position before it can reach the broker again.
-            with serving(data) as elsewhere:
+            with Node(data) as elsewhere:
                 elsewhere.connect().append(batch(b"new 1", b"new 2", b"new 3"), topic="events")
             node.restart()
             assert read(3) == [b"new 1", b"new 2", b"new 3"]

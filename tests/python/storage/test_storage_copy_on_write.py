@@ -26,9 +26,7 @@ def serving_on(kind, directory):
     run("mount", "-o", "loop", image, disk)
     with contextlib.ExitStack() as stack:
         stack.callback(run, "umount", disk)
-        node = SpoolNode(disk / "data")
-        stack.callback(lambda: print("".join(node.log)))
-        stack.callback(node.kill)
+        node = stack.enter_context(SpoolNode(disk / "data"))
         for number in range(100):
             assert node.offer(item(number)) == "queued"
         yield node, disk

@@ -26,7 +26,7 @@ from storage_site import (
     value,
     values,
 )
-from store_features import catch_up, logged
+from store_features import catch_up
 
 HEADER = struct.Struct("<9Q")
 ACCEPT = {"QUEEN_ACCEPT_LOST_BODIES": "true"}
@@ -459,7 +459,7 @@ def test_turning_a_feature_off_applies_everything_and_turning_it_on_goes_on(stor
     store.append(2)
     assert store.query("SELECT * FROM journal_file") == [] and len(store.holders()) == 3
     if feature == "bodiesApart":
-        logged(store.node, "journal has no effect")
+        store.node.logged("journal has no effect")
     store.node.call("PUT", "system/features", {"enable": [feature]})
     eventually("a frame", lambda: store.wire.append(batch(b"x"), partition=1) and store.query("SELECT * FROM journal_file"))
     store.start()

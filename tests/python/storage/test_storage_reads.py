@@ -7,7 +7,7 @@ import secrets
 
 def loaders_reads(node):
     """The system calls with which the threads that load segments have read."""
-    threads = pathlib.Path(f"/proc/{node._process.pid}/task").iterdir()
+    threads = pathlib.Path(f"/proc/{node.pid}/task").iterdir()
     loaders = [thread for thread in threads if (thread / "comm").read_text().startswith("queen-fetch")]
     return sum(int(re.search(r"syscr: (\d+)", (thread / "io").read_text())[1]) for thread in loaders)
 

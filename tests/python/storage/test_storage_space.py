@@ -36,7 +36,7 @@ class Store:
     def __init__(self, start_node, file_bytes=FILE_BYTES, value_bytes=VALUE_BYTES, **settings):
         sizes = {"QUEEN_BODY_FILE_BYTES": str(file_bytes), "QUEEN_BODY_GROUP_BYTES": "4096"}
         self.node = start_node(**{"RETENTION_INTERVAL_MS": "100", **sizes, **settings})
-        self.wire, self.directory = self.node.connect(), self.node._data_dir
+        self.wire, self.directory = self.node.connect(), self.node.data_dir
         self.value_bytes, self.ends = value_bytes, {}
 
     def restart(self):
@@ -109,7 +109,7 @@ class Store:
 
     def removed_but_open(self):
         targets = []
-        for descriptor in Path(f"/proc/{self.node._process.pid}/fd").iterdir():
+        for descriptor in Path(f"/proc/{self.node.pid}/fd").iterdir():
             with contextlib.suppress(FileNotFoundError):
                 targets.append(os.readlink(descriptor))
         return [target for target in targets if "/bodies/" in target and target.endswith("(deleted)")]
@@ -221,7 +221,7 @@ def on_a_small_disk(start_node, tmp_path):
         program.write_text(f"#!/bin/sh\nexec {' '.join(unshare)} sh -c '{mount} && exec \"{queen}\"'\n")
         program.chmod(0o755)
         store = Store(start_node, *sizes, program=program, **settings)
-        store.directory = Path(f"/proc/{store.node._process.pid}/root{store.directory}")
+        store.directory = Path(f"/proc/{store.node.pid}/root{store.directory}")
         return store
 
     return start
@@ -463,7 +463,7 @@ def test_a_lost_file_that_was_put_back_is_moved_into_the_rows(thin, tmp_path):
     [(path, _)] = thin.copies_of("kept", 0)
     thin.node.kill()
     away = path.rename(tmp_path / "away")
-    thin.node._settings["QUEEN_ACCEPT_LOST_BODIES"] = "true"
+    thin.node.settings["QUEEN_ACCEPT_LOST_BODIES"] = "true"
     thin.restart()
     away.rename(path)
     thin.feature("disable")
@@ -488,7 +488,7 @@ def test_the_feature_is_turned_off_although_a_file_is_lost(thin):
     [(path, _)] = thin.copies_of("kept", 0)
     thin.node.kill()
     path.unlink()
-    thin.node._settings["QUEEN_ACCEPT_LOST_BODIES"] = "true"
+    thin.node.settings["QUEEN_ACCEPT_LOST_BODIES"] = "true"
     thin.restart()
     thin.feature("disable")
     thin.wait_until_off()

@@ -13,11 +13,12 @@ from pathlib import Path
 
 import pytest
 from conftest import TIMEOUT_S, eventually, eventually_async
-from kafka_cluster import query
 from kafka_node import HttpNode
 from lock_clients import Api, Unavailable
 from rembus_link import CALL, OK, PUBLICATION, RESPONSE, Link
 from store_features import catch_up
+
+from perf.lib.harness.postgres import query
 
 CPU = str(min(os.sched_getaffinity(0)))
 ROLES = pytest.mark.parametrize("roles", [{}, {"QUEEN_STORE_CPU": CPU, "QUEEN_MESH_CPU": CPU}], ids=["tasks", "threads"])
@@ -102,16 +103,6 @@ class Bystanders:
         await client.socket.close()
 
 
-@contextlib.contextmanager
-def serving(directory, **settings):
-    node = HttpNode(directory, **settings)
-    try:
-        yield node
-    finally:
-        node.kill()
-        print("".join(node.log))
-
-
 async def check_stall(node, stall, seconds, is_cached=False, begins_idle=False):
     """Returns the longest round of the bystanders. With `begins_idle`, the next commit starts during the stall."""
     bystanders, load = await Bystanders.of(node), DurableLoad(Api(node.url), is_cached, sizes=(10, 3000, 60_000))
@@ -189,14 +180,14 @@ def mounted(kind, image, size, directory):
 
 @pytest.mark.parametrize("is_cached", [False, True], ids=["synced", "cached"])
 async def test_no_data_shard_waits_for_a_write(tmp_path, faults, is_cached):
-    with serving(tmp_path / "data", **faults.settings) as node:
+    with HttpNode(tmp_path / "data", **faults.settings) as node:
         await check_stall(node, waiting_calls(faults), SHORT_S, is_cached, begins_idle=True)
 
 
 @ROLES
 @pytest.mark.parametrize("seconds", [SHORT_S, pytest.param(LONG_S, marks=pytest.mark.full)])
 async def test_postgresql_that_is_paused_stops_only_durable_requests(tmp_path, own_server, roles, seconds, time_factor):
-    with serving(tmp_path, DATABASE_URL=own_server, **roles) as node:
+    with HttpNode(tmp_path, DATABASE_URL=own_server, **roles) as node:
         assert await check_stall(node, paused(own_server), seconds) < 1 * time_factor
 
 
@@ -212,7 +203,7 @@ async def test_a_disk_that_stands_still_stops_only_durable_requests(tmp_path, ro
     with (
         mounted("ext4", tmp_path / "image", "2G", device),
         mounted(kind, device / "image", "1G", disk),
-        serving(disk / "data", **roles) as node,
+        HttpNode(disk / "data", **roles) as node,
     ):
         stall = stalled(device, disk) if halts == "device" else frozen(disk)
         assert await check_stall(node, stall, LONG_S, is_cached, begins_idle=halts == "device") < 1 * time_factor
@@ -223,9 +214,9 @@ async def test_a_disk_that_stands_still_stops_only_durable_requests(tmp_path, ro
 def test_sqlite_waits_for_a_thaw_outside_of_a_page_fault(tmp_path):
     """In one, it would hold the lock of the address space on Linux 6.1. The first reader after a commit writes to the index."""
     disk = tmp_path / "disk"
-    with mounted("ext4", tmp_path / "image", "1G", disk), serving(disk / "data") as node, ThreadPoolExecutor() as pool:
+    with mounted("ext4", tmp_path / "image", "1G", disk), HttpNode(disk / "data") as node, ThreadPoolExecutor() as pool:
         def waiting_stacks():
-            stacks = (path.read_text() for path in Path(f"/proc/{node._process.pid}/task").glob("*/stack"))
+            stacks = (path.read_text() for path in Path(f"/proc/{node.pid}/task").glob("*/stack"))
             return "".join(stack for stack in stacks if "percpu_rwsem_wait" in stack)
 
         for number in range(20):
@@ -239,7 +230,7 @@ def test_sqlite_waits_for_a_thaw_outside_of_a_page_fault(tmp_path):
 
 async def test_pushes_that_wait_for_the_disk_leave_memory_to_the_others(tmp_path, faults):
     limits = {"QUEEN_HTTP_MAX_BUFFERED_BYTES": str(2 << 20), "QUEEN_MAX_BODY_BYTES": str(1 << 20)}
-    with serving(tmp_path / "data", **faults.settings, **limits) as node:
+    with HttpNode(tmp_path / "data", **faults.settings, **limits) as node:
         bystanders, load = await Bystanders.of(node), DurableLoad(Api(node.url), False, sizes=[100_000] * 80)
         await bystanders.use_everything()
         with load, waiting_calls(faults):

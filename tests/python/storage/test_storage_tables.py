@@ -6,9 +6,10 @@ from random import Random
 import pytest
 from conftest import TIMEOUT_S, eventually
 from kafka_batches import batch, decode
-from kafka_cluster import query
 from kafka_wire import EARLIEST, TOPIC, ok
-from store_features import OFF, ROUTE, logged, pooled  # noqa: F401
+from store_features import OFF, ROUTE, pooled  # noqa: F401
+
+from perf.lib.harness.postgres import query
 
 FEATURE = "bodiesApart"
 MIB = 1 << 20
@@ -66,7 +67,7 @@ def test_the_log_names_the_grant_without_which_no_table_is_emptied(start_node, d
     produce(wire, times=3)
     node.call("DELETE", f"resources/queues/{TOPIC}")
     grant = "GRANT TRUNCATE ON ALL TABLES IN SCHEMA queen TO app"
-    logged(node, f"an administrator has to run: {grant}")
+    node.logged(f"an administrator has to run: {grant}")
     query(database, grant)
     eventually("empty tables", lambda: number(database, TABLE_BYTES) == 0)
 

@@ -1,7 +1,8 @@
 """Leases per message outlast a replay of the journal and a backup, and their store feature stays on."""
 
-from backups import backed_up, serving
+from backups import backed_up
 from job_site import HOUR_MS, Jobs, names
+from kafka_node import Node
 from storage_site import Store
 from store_features import catch_up
 
@@ -45,12 +46,12 @@ def test_spans_that_only_the_journal_has_are_replayed_and_backed_up(tmp_path, fa
         check(embedded.node, leased)
     finally:
         embedded.kill()
-    with serving(tmp_path / "backup") as copy:
+    with Node(tmp_path / "backup") as copy:
         check(copy, leased)
 
 
 def test_the_feature_cannot_be_turned_off(tmp_path):
-    with serving(tmp_path) as node:
+    with Node(tmp_path) as node:
         jobs = Jobs(node.url)
         refusal = jobs.send("PUT", "system/features", {"disable": ["shared-leases"]})
         assert 400 <= refusal.status < 500 and "shared-leases" in refusal.body["error"]

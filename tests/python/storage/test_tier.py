@@ -16,7 +16,7 @@ from tier_checks import (
     check_readers_wait_for_a_missing_or_damaged_object,
     text_noise,
 )
-from tier_site import KAFKA_STORAGE_ERROR, LARGE_BYTES, NEVER_S, SMALL_OBJECTS, Site, digests, noise, site  # noqa: F401
+from tier_site import KAFKA_STORAGE_ERROR, LARGE_BYTES, NEVER_S, SMALL_OBJECTS, TierSite, digests, noise, site  # noqa: F401
 
 # ruff: noqa: F811
 
@@ -141,7 +141,7 @@ def test_retention_and_the_deletion_of_a_queue_reach_the_bucket_after_the_delay(
 
 def test_a_second_cluster_on_the_same_prefix_is_refused_and_changes_nothing(site, tmp_path):
     own, foreign = noise(2)
-    with Site(tmp_path / "owner", bucket=site.bucket) as owner:
+    with TierSite(tmp_path / "owner", bucket=site.bucket) as owner:
         first = owner.start()
         first.fill([own])
         owner.wait_until_moved()

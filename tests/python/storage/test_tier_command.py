@@ -8,14 +8,14 @@ import urllib.request
 
 import pytest
 from conftest import TIMEOUT_S, eventually
-from tier_site import NEVER_S, Site, noise, site  # noqa: F401
+from tier_site import NEVER_S, TierSite, noise, site  # noqa: F401
 
 ORPHAN = "bodies/0000002a-999"
 
 
 @pytest.fixture
 def embedded(tmp_path):
-    with Site(tmp_path) as embedded:
+    with TierSite(tmp_path) as embedded:
         yield embedded
 
 

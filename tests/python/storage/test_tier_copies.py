@@ -1,28 +1,15 @@
 """A copy of a store leaves the bucket to its original."""
 
-import contextlib
 import json
 import shutil
 import subprocess
-import tempfile
-from pathlib import Path
 
 import pytest
-from conftest import POSTGRES, TIMEOUT_S, eventually
-from kafka_cluster import query
+from conftest import TIMEOUT_S, eventually
 from outages import Postgres
-from tier_site import Site, noise
+from tier_site import TierSite, noise
 
-
-@contextlib.contextmanager
-def new_server():
-    """The URL of a server from `initdb`. The other servers of the tests are copies of one, and have its system identifier."""
-    with tempfile.TemporaryDirectory() as parent:
-        Path(parent).chmod(0o755)
-        try:
-            yield subprocess.check_output([POSTGRES, "start", f"{parent}/server"], text=True).strip()
-        finally:
-            subprocess.run([POSTGRES, "stop", f"{parent}/server"], check=True)
+from perf.lib.harness.postgres import query, secured_server
 
 
 def owner(site):
@@ -41,7 +28,8 @@ def phase_at_the_start(node):
 
 
 def test_a_dump_on_another_server_is_a_copy_although_its_oids_are_the_same(tmp_path, database):
-    with Site(tmp_path / "original", database) as original, new_server() as url:
+    # Without a template. The other servers of the tests are copies of one, and have its system identifier.
+    with TierSite(tmp_path / "original", database) as original, secured_server() as url:
         with_an_object(original).stop()
         dump = subprocess.run(["pg_dump", "-n", "queen", database], check=True, capture_output=True, timeout=TIMEOUT_S)
         subprocess.run(["psql", "-qX", url], input=dump.stdout, check=True, stdout=subprocess.DEVNULL, timeout=TIMEOUT_S)
@@ -49,7 +37,7 @@ def test_a_dump_on_another_server_is_a_copy_although_its_oids_are_the_same(tmp_p
         oids = "SELECT (SELECT oid FROM pg_database WHERE datname = current_database()) || '-' || tableoid FROM queen.tier"
         original.bucket.write("owner.json", json.dumps(owner(original) | {"database": query(url, oids)}).encode())
         query(url, "UPDATE queen.tier SET mover_until_us = 0")
-        with Site(tmp_path / "copy", url, original.bucket) as copy:
+        with TierSite(tmp_path / "copy", url, original.bucket) as copy:
             node = copy.start()
             assert phase_at_the_start(node) == "refused"
             assert json.loads(node.run("tier", "adopt").stdout)["previousOwnership"] == "copy"
@@ -59,7 +47,7 @@ def test_a_dump_on_another_server_is_a_copy_although_its_oids_are_the_same(tmp_p
 
 @pytest.mark.full
 def test_a_bucket_that_an_older_broker_has_claimed_stays_its_stores(tmp_path, database):
-    with Site(tmp_path, database) as site:
+    with TierSite(tmp_path, database) as site:
         node = with_an_object(site)
         node.stop()
         site.bucket.write("owner.json", json.dumps({it: owner(site)[it] for it in ("cluster", "database", "token")}).encode())
@@ -71,13 +59,13 @@ def test_a_bucket_that_an_older_broker_has_claimed_stays_its_stores(tmp_path, da
 def test_a_server_that_hides_its_system_identifier_has_a_bucket_all_the_same(tmp_path, own_server):
     query(own_server, "REVOKE ALL ON FUNCTION pg_control_system FROM PUBLIC; CREATE ROLE plain LOGIN PASSWORD 'secret'")
     query(own_server, "GRANT CREATE ON DATABASE postgres TO plain")
-    with Site(tmp_path, own_server.replace("//queen:", "//plain:")) as site:
+    with TierSite(tmp_path, own_server.replace("//queen:", "//plain:")) as site:
         with_an_object(site)
         assert "system_identifier" not in owner(site)
 
 
 def test_a_fresh_copy_of_the_disk_does_not_take_the_bucket_from_an_original_that_runs(tmp_path):
-    with Site(tmp_path / "original") as original, Site(tmp_path / "copy", bucket=original.bucket) as copy:
+    with TierSite(tmp_path / "original") as original, TierSite(tmp_path / "copy", bucket=original.bucket) as copy:
         first = with_an_object(original)
         with first.frozen():
             shutil.copytree(first.data_dir, copy.directory / "node-0")
@@ -90,7 +78,7 @@ def test_a_fresh_copy_of_the_disk_does_not_take_the_bucket_from_an_original_that
 
 @pytest.mark.full
 def test_a_store_keeps_its_bucket_across_a_restart_of_its_server(tmp_path, own_server):
-    with Site(tmp_path, own_server) as site:
+    with TierSite(tmp_path, own_server) as site:
         node = with_an_object(site)
         before = owner(site)["instance"]
         with Postgres(own_server).away(node):

@@ -13,7 +13,6 @@ from conftest import TIMEOUT_S, eventually
 from encrypted_queues import KEY, NEW_KEY, OLD_ID, OLD_KEY, PREVIOUS, configure, ids_in_use
 from holding_proxy import HoldingProxy
 from kafka_batches import batch
-from kafka_cluster import query
 from kafka_transactions import Brokers, Producer
 from kafka_wire import TOPIC, ok, produce_request, produced
 from limited_memory import at_once, limited_program
@@ -22,6 +21,8 @@ from tier_checks import fetch_until_error, text_noise
 from tier_direct import DIRECT, DirectSite, Writer, checked, direct_site, figures, is_batch_upload  # noqa: F401
 from tier_s3 import error
 from tier_site import GATE, KAFKA_STORAGE_ERROR, QUICK_ORPHANS, WAITING, digests, noise
+
+from perf.lib.harness.postgres import query
 
 # ruff: noqa: F811
 
@@ -44,7 +45,7 @@ def held_upload(writer):
     def hold(request):
         # An upload that has timed out may still arrive.
         is_stale = any(value[:64] in request.body for value in writer.values[:-1])
-        if is_batch_upload(request) and not is_stale and not names and request.put()[0] == 200:
+        if is_batch_upload(request) and not is_stale and not names and bucket.put(request)[0] == 200:
             names.append(request.name)
             released.wait(3 * TIMEOUT_S)
             return 200, ""
@@ -208,7 +209,7 @@ def test_a_kill_before_the_commit_leaves_an_object_that_the_reaper_frees(site, w
 
 @pytest.mark.parametrize("lost", [pytest.param("request", marks=pytest.mark.full), "answer"])
 def test_a_commit_in_doubt_is_stored_once_and_keeps_its_object(site, lost):
-    with contextlib.closing(HoldingProxy(site.database)) as proxy:
+    with HoldingProxy(site.database) as proxy:
         writer = Writer(site, site.start(DATABASE_URL=proxy.url))
 
         def lose_the_commit():

@@ -11,12 +11,13 @@ import pytest
 from confluent_kafka import KafkaException, Producer
 from conftest import TIMEOUT_S, eventually
 from encrypted_queues import KEY, OLD_KEY, configure
-from kafka_cluster import query
 from kafka_transactions import Brokers
 from outages import Postgres
 from tier_direct import DIRECT, DirectSite, Writer, checked, figures
 from tier_proxy import AFTER, BEFORE, HALFWAY, Proxy
 from tier_site import GATE, QUICK_ORPHANS, WAITING, SeaweedBucket, digests, noise, seaweed  # noqa: F401
+
+from perf.lib.harness.postgres import query
 
 # ruff: noqa: F811
 

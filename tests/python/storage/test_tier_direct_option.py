@@ -9,7 +9,7 @@ from kafka_wire import TOPIC, Code, ok
 from raw_http import send
 from tier_direct import DIRECT, Writer, direct_site, figures  # noqa: F401 (a fixture)
 from tier_s3 import error
-from tier_site import Site, noise
+from tier_site import TierSite, noise
 
 SET, DELETE = 0, 1
 
@@ -51,7 +51,7 @@ def test_the_topic_config_and_the_option_are_one_setting(start_node, listener):
     ({"QUEEN_TIER_MODE": "hold"}, "QUEEN_TIER_MODE=move"),
 ])
 def test_a_broker_that_ignores_the_option_says_why_and_writes_as_usual(tmp_path, database, settings, reason):
-    with Site(tmp_path, database) as site:
+    with TierSite(tmp_path, database) as site:
         node, values = site.start(**settings), noise(1)
         wire = node.fill(values, configs=DIRECT)
         node.logged("direct.writes", "ignored", reason)

@@ -18,7 +18,7 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from conftest import TIMEOUT_S, eventually
 from kafka_batches import batch, decode, values
-from kafka_cluster import cluster_settings, query
+from kafka_cluster import cluster_settings
 from kafka_consumers import addresses
 from kafka_wire import TOPIC, delete_request, ok
 from tier_checks import (
@@ -34,11 +34,13 @@ from tier_site import (  # noqa: F401
     SMALL_OBJECTS,
     WAITING,
     SeaweedBucket,
-    Site,
+    TierSite,
     digests,
     noise,
     seaweed,
 )
+
+from perf.lib.harness.postgres import query
 
 # ruff: noqa: F811
 
@@ -53,7 +55,7 @@ ON_POSTGRES = pytest.mark.parametrize("site", ["postgres"], indirect=True)
 @pytest.fixture(params=["sqlite", "postgres"])
 def site(request, tmp_path, seaweed):
     database = request.getfixturevalue("database") if request.param == "postgres" else None
-    with Site(tmp_path, database, SeaweedBucket(seaweed, uuid.uuid4().hex)) as site:
+    with TierSite(tmp_path, database, SeaweedBucket(seaweed, uuid.uuid4().hex)) as site:
         yield site
 
 
@@ -243,13 +245,13 @@ def has_condemned(site):
 UPLOAD_REQUESTS = {
     "before the claim": ("claim", BEFORE, bool),
     "after the claim": ("claim", AFTER, bool),
-    "before a new token": ("renew", BEFORE, Site.moved),
-    "after a new token": ("renew", AFTER, Site.moved),
+    "before a new token": ("renew", BEFORE, TierSite.moved),
+    "after a new token": ("renew", AFTER, TierSite.moved),
     "before the upload": ("upload", BEFORE, bool),
     "in the upload": ("upload", HALFWAY, bool),
     "after the upload": ("upload", AFTER, bool),
-    "after the first object": ("confirm", BEFORE, Site.moved),
-    "after a later upload": ("upload", AFTER, Site.moved),
+    "after the first object": ("confirm", BEFORE, TierSite.moved),
+    "after a later upload": ("upload", AFTER, TierSite.moved),
 }
 DELETION_REQUESTS = {
     "after the verdict": ("confirm", BEFORE, has_condemned),
@@ -458,6 +460,6 @@ def test_tiering_is_switched_off_under_load_and_everything_comes_back_although_t
     eventually("an empty bucket", is_done)
     node.wait_for(phase="recalling", objects=0, openObjects=0, condemnedObjects=0, problem=None)
     assert (site.moved(), site.index()) == (0, {})
-    node.restart(**dict.fromkeys([name for name in node._settings if name.startswith("QUEEN_TIER_")]))
+    node.restart(**dict.fromkeys([name for name in node.settings if name.startswith("QUEEN_TIER_")]))
     assert "tier" not in node.get("/status")
     assert digests(node.connect().values()) == digests(written)

@@ -14,7 +14,7 @@ from encrypted_queues import KEY, NEW_KEY, OLD_ID, OLD_KEY, PREVIOUS, configure,
 from kafka_wire import TOPIC, ok
 from tier_checks import fetch_until_error
 from tier_s3 import MemoryBucket, error
-from tier_site import KAFKA_STORAGE_ERROR, NEVER_S, Site, digests, noise
+from tier_site import KAFKA_STORAGE_ERROR, NEVER_S, TierSite, digests, noise
 
 BOTH_STORES = pytest.mark.parametrize("site", ["sqlite", pytest.param("postgres", marks=pytest.mark.full)], indirect=True)
 
@@ -22,7 +22,7 @@ BOTH_STORES = pytest.mark.parametrize("site", ["sqlite", pytest.param("postgres"
 @pytest.fixture
 def site(request, tmp_path):
     database = request.getfixturevalue("database") if getattr(request, "param", None) == "postgres" else None
-    with MemoryBucket() as bucket, Site(tmp_path, database, bucket) as site:
+    with MemoryBucket() as bucket, TierSite(tmp_path, database, bucket) as site:
         yield site
 
 
@@ -169,13 +169,13 @@ def test_a_virtual_hosted_bucket_is_reached_although_its_first_address_is_silent
     arguments = shlex.join(['mount --bind "$0" /etc/hosts && exec "$1"', str(hosts), os.environ["QUEEN_BIN"]])
     program.write_text(f"#!/bin/sh\nexec /usr/bin/unshare -Urm /bin/sh -c {arguments}\n")
     program.chmod(0o755)
-    with MemoryBucket("127.0.0.3") as bucket, Site(tmp_path, bucket=bucket) as site, contextlib.ExitStack() as sockets:
+    with MemoryBucket("127.0.0.3") as bucket, TierSite(tmp_path, bucket=bucket) as site, contextlib.ExitStack() as sockets:
         # A listener with a full backlog answers no further connection.
-        silent = sockets.enter_context(socket.create_server(("127.0.0.2", bucket.server_port), backlog=0))
+        silent = sockets.enter_context(socket.create_server(("127.0.0.2", bucket.port), backlog=0))
         sockets.enter_context(socket.create_connection(silent.getsockname()))
-        endpoint = f"http://localhost:{bucket.server_port}"
+        endpoint = f"http://localhost:{bucket.port}"
         asked = set()
         bucket.intercept = lambda request: asked.add((request.headers["Host"], request.path))
         site.start(program=program, QUEEN_TIER_ENDPOINT=endpoint, QUEEN_TIER_VIRTUAL_HOSTED="true")
         eventually("an owner", lambda: "owner.json" in bucket.objects)
-        assert asked == {(f"queen.localhost:{bucket.server_port}", "/tier/owner.json")}
+        assert asked == {(f"queen.localhost:{bucket.port}", "/tier/owner.json")}

@@ -12,12 +12,13 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 from conftest import TIMEOUT_S, eventually
 from kafka_batches import batch
 from kafka_clients import PROGRAMS, with_clients
-from kafka_cluster import query
 from kafka_configs import change_config, replace_configs
 from kafka_epochs import FENCED_LEADER_EPOCH, end_of, fetch, lose, records
 from kafka_wire import LATEST, TOPIC, Code, metadata_request, ok
 from outages import Postgres
 from store_features import catch_up, pooled  # noqa: F401 (a fixture)
+
+from perf.lib.harness.postgres import query
 
 CACHING = {"write.caching": "true"}
 SET, DELETE = 0, 1
@@ -152,8 +153,7 @@ class Server(Postgres):
         eventually("the recovery", lambda: self._try(f"SELECT {writer} NOT IN (SELECT pid FROM pg_stat_activity)") == "t")
 
     def _try(self, statement):
-        command = ["psql", "-qXAt", self.url, "-c", statement]
-        return subprocess.run(command, check=False, capture_output=True, text=True, timeout=TIMEOUT_S).stdout.strip()
+        return query(self.url, statement, may_fail=True)
 
 
 def stored(wire, data):
