@@ -22,7 +22,7 @@ from shared_partitions import compete_with_pushes, start_mesh
 from storage_site import Store, values
 from store_features import catch_up
 from stream_queries import Query, upsert
-from tier_site import NEVER_S, Site, digests, noise
+from tier_site import NEVER_S, TierSite, digests, noise
 from users import OPERATOR_KEY, USERS, Caller, Operator
 
 pytestmark = pytest.mark.full
@@ -34,10 +34,7 @@ HEADERS = {"type": "paid"}
 
 def replace(node, program=None, **changes):
     """Kills the broker, and starts `program` or this build in its place."""
-    node.kill()
-    node.earlier_log += node.log
-    node._settings |= changes
-    Node.restart(node, program)
+    Node.restart(node, program, **changes)
     return node.connect(), Api(node.url)
 
 
@@ -167,7 +164,7 @@ def older(request):
 
 
 def test_data_of_every_kind_opens_after_an_upgrade_and_after_going_back(store, older, tmp_path):
-    with Site(tmp_path, store.get("DATABASE_URL")) as site:
+    with TierSite(tmp_path, store.get("DATABASE_URL")) as site:
         data = Data(site, older)
         wire, api = replace(data.node)
         api.call("POST", "system/maintenance", {"enabled": False})
@@ -193,7 +190,7 @@ def test_data_of_every_kind_opens_after_an_upgrade_and_after_going_back(store, o
 
 
 def test_a_backup_of_a_release_is_restored_and_replaced(older, tmp_path):
-    with Site(tmp_path) as site:
+    with TierSite(tmp_path) as site:
         data, backup = Data(site, older), tmp_path / "backup"
         environment = {"QUEEN_DATA_DIR": data.node.data_dir}
         subprocess.run([older, "backup", backup], env=environment, check=True, timeout=TIMEOUT_S)
@@ -230,7 +227,7 @@ def test_users_wait_for_their_feature_which_then_keeps_older_releases_out(store,
 
 
 def test_the_last_release_keeps_the_option_for_direct_writes_and_refuses_to_set_it(tmp_path, database):
-    with Site(tmp_path, database) as site:
+    with TierSite(tmp_path, database) as site:
         node = site.start(QUEEN_STORE_FEATURES="bodiesApart")
         node.fill([], configs={"direct.writes": "true"})
         replace(node, os.environ["QUEEN_LAST_RELEASE_BIN"])
@@ -250,7 +247,7 @@ def test_users_jobs_and_streams_open_after_an_upgrade_and_after_going_back(store
         data = DataWithUsers(node.url)
         for program in None, older, None:
             node.kill()
-            node._start_broker(program)
+            node.start(program)
             data.check()
         assert names(data.jobs.pop("billing")) == ["delayed"]
     finally:
