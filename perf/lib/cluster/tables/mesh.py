@@ -18,8 +18,6 @@ from ..row import Bench, Measured, Row
 
 MOVED_PARTITIONS, MOVED_MESSAGES, MESSAGE_BYTES = 32, 100_000, 2000
 MESSAGES_PER_PUSH = 250
-# A stopping broker drops what it has not handed over in this time. A slow machine should miss the goal, but still get a figure.
-GRACE_MS = 50_000
 WAKES = 7
 FORWARDED = "queen_ephemeral_forwarded_total"
 # In this time, a waiting pop's polls of the database become rare.
@@ -57,7 +55,7 @@ def forwarding(bench: Bench) -> Iterator[Measured]:
 
 
 def hand_over(bench: Bench) -> Iterator[Measured]:
-    leaving, staying = started(planned(bench, 2, QUEEN_SHUTDOWN_GRACE_MS=str(GRACE_MS), **LIMITS))
+    leaving, staying = started(planned(bench, 2, **LIMITS))
 
     def push(broker: Member, partition: str, count: int) -> None:
         messages = [{"payload": "x" * (MESSAGE_BYTES - 2)}] * count
@@ -90,7 +88,7 @@ def hand_over(bench: Bench) -> Iterator[Measured]:
     yield Measured("duration", time.monotonic() - signalled_s, "s", at_most=1.5)
     yield Measured("longest push and pop", longest_s * 1e3, "ms", at_most=100)
     if (arrived := sum(queue["depth"] for queue in queues(staying))) != MOVED_MESSAGES:
-        raise Failed(f"{arrived} of {MOVED_MESSAGES} messages have arrived")
+        raise Failed(f"{arrived} of {MOVED_MESSAGES} messages have arrived within the default QUEEN_SHUTDOWN_GRACE_MS")
 
 
 def wakes(bench: Bench) -> Iterator[Measured]:
