@@ -14,6 +14,7 @@ import json
 import math
 import os
 import re
+import shutil
 import subprocess
 import time
 import urllib.request
@@ -126,13 +127,17 @@ def given(settings):
 
 def eventually(what, probe):
     """Calls `probe` until it returns a true value, and returns that."""
-    deadline = time.monotonic() + TIMEOUT_S
-    while True:
-        found = probe()
-        if found:
-            return found
-        assert time.monotonic() < deadline, f"timed out after {TIMEOUT_S} s waiting for {what}"
-        time.sleep(0.01)
+    began_s = time.monotonic()
+    while not (found := probe()):
+        time.sleep(_pause_s(what, began_s))
+    return found
+
+
+def _pause_s(what, began_s):
+    """A long wait asks less often, since probes take CPU time from the other tests."""
+    waited_s = time.monotonic() - began_s
+    assert waited_s < TIMEOUT_S, f"timed out after {TIMEOUT_S} s waiting for {what}"
+    return min(0.01 + waited_s / 8, 0.1)
 
 
 async def eventually_async(what, probe):
@@ -142,10 +147,9 @@ async def eventually_async(what, probe):
 
 async def eventually_awaited(what, probe):
     """Like `eventually`, for a probe that is a coroutine function."""
-    deadline = time.monotonic() + TIMEOUT_S
+    began_s = time.monotonic()
     while not (found := await probe()):
-        assert time.monotonic() < deadline, f"timed out after {TIMEOUT_S} s waiting for {what}"
-        await asyncio.sleep(0.02)
+        await asyncio.sleep(_pause_s(what, began_s))
     return found
 
 
@@ -167,7 +171,9 @@ def private_server():
 
 @functools.cache
 def _shared_server():
-    return _at_exit.enter_context(private_server())
+    """In memory if there is room, because creating and dropping databases on a disk takes as long as many tests."""
+    has_room = os.path.isdir("/dev/shm") and shutil.disk_usage("/dev/shm").free > 8 << 30
+    return _at_exit.enter_context(secured_server(_template(), "/dev/shm" if has_room else None))
 
 
 def assert_private(url):
@@ -222,6 +228,11 @@ def pytest_collection_modifyitems(config, items):
         config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("timed")])
         items[:] = [item for item in items if not item.get_closest_marker("timed")]
     items.sort(key=lambda item: not item.get_closest_marker("early"))
+
+
+def pytest_collection_finish():
+    # Or every collection of garbage would look at all modules and tests.
+    gc.freeze()
 
 
 @pytest.hookimpl(trylast=True)
