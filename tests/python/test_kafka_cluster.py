@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from statistics import median
 
 import pytest
+from budget import ByShare
 from conftest import eventually
 from kafka_batches import batch, values
 from kafka_cluster import CLUSTER_WIDTH, OWNER, TTL_S, patient_settings, wait_for_coordinator, without
@@ -130,7 +131,7 @@ def locked_registry(database):
 
 
 @pytest.mark.short_lease(1, 2, 3)
-@pytest.mark.parametrize("seconds", [2 * TTL_S, pytest.param(30, marks=pytest.mark.full)])
+@pytest.mark.parametrize("seconds", [2 * TTL_S, pytest.param(ByShare(1, 15), marks=pytest.mark.full)])
 def test_without_the_registry_data_flows_and_groups_wait_until_it_is_back(database, cluster, start_consumer, seconds):
     consumer, groups = start_consumer(*cluster.values()), [Group(node.connect()) for node in cluster.values()]
     check_progress(groups[0], [consumer], may_repeat=True)

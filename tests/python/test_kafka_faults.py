@@ -7,6 +7,7 @@ import urllib.error
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from budget import ByShare
 from confluent_kafka import Producer
 from conftest import TIMEOUT_S, eventually
 from kafka_batches import GZIP, batch, envelope, values
@@ -84,7 +85,7 @@ class Load:
         self.acknowledged.append((record.partition(), record.offset(), record.value()))
 
 
-@pytest.mark.parametrize("kills", [3, pytest.param(30, marks=pytest.mark.full)])
+@pytest.mark.parametrize("kills", [3, pytest.param(ByShare(0.5, 6), marks=pytest.mark.full)])
 def test_after_kills_under_load_each_record_is_there_once_in_order_at_its_offset(store, start_node, kills):
     node = start_node(**store)
     ok(node.connect().create(width=WIDTH))

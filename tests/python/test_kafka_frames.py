@@ -8,6 +8,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from budget import ByShare
 from conftest import TIMEOUT_S, eventually
 from kafka_batches import GZIP, LZ4, SNAPPY, ZSTD, Record, batch, encode_record
 from kafka_consumer_protocol import SAMPLES
@@ -238,7 +239,7 @@ def send_fuzzed_frames(node, corpus, count, seed):
                 ok(observer.describe())
 
 
-@pytest.mark.parametrize("count", [5000, pytest.param(1_000_000, marks=pytest.mark.full)])
+@pytest.mark.parametrize("count", [5000, pytest.param(ByShare(1000, 10_000), marks=pytest.mark.full)])
 def test_c38_fuzzed_frames_leave_the_broker_alive_and_small(start_node, count):
     node, senders = start_node(QUEEN_KAFKA_DEFAULT_PARTITIONS="1"), 8
     init = request("InitProducerId", transactional_id="fuzzed", transaction_timeout_ms=60_000)

@@ -8,6 +8,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from budget import ByShare
 from confluent_kafka import Producer
 from conftest import TIMEOUT_S, eventually
 from kafka_cluster import CLUSTER_WIDTH, TTL_S, wait_for_coordinator, without
@@ -111,7 +112,7 @@ def disturb_once_in_each_way(cluster, monitor, _deadline):
 
 
 @pytest.mark.parametrize("seconds, members, per_s, faults", [
-    pytest.param(600, 10, RECORDS_PER_S, disturb, id="ten_minutes", marks=pytest.mark.full),
+    pytest.param(ByShare(1, 20), 10, RECORDS_PER_S, disturb, id="long", marks=pytest.mark.full),
     pytest.param(12, 2, 500, disturb_once_in_each_way, id="three_faults"),
 ])
 @pytest.mark.early
@@ -139,7 +140,7 @@ def test_in_a_storm_every_record_is_processed_and_no_offset_goes_back(
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("seconds", [pytest.param(600, id="ten_minutes"), pytest.param(60, id="one_minute")])
+@pytest.mark.parametrize("seconds", [ByShare(1, 20)])
 def test_in_a_storm_with_the_consumer_protocol_no_partition_has_two_owners(cluster, start_member, seconds):
     """Each group has one of the clients. Just before each fault, one member of each leaves and a new one starts."""
     nodes, monitor, numbers = cluster.values(), OffsetMonitor(), range(seconds * RECORDS_PER_S)

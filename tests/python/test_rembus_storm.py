@@ -7,6 +7,7 @@ import random
 import pytest
 import rembus
 import websockets
+from budget import ByShare
 from conftest import eventually_async, free_ports
 from rembus_link import ACK, ONCE, PUBLICATION, Link, new_id, url
 from test_rembus_mesh import Mesh
@@ -27,7 +28,7 @@ def home(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    "faults", [pytest.param(6, id="short"), pytest.param(150, id="long", marks=pytest.mark.full)]
+    "faults", [pytest.param(6, id="short"), pytest.param(ByShare(0.3, 10), id="long", marks=pytest.mark.full)]
 )
 async def test_calls_and_publications_arrive_in_a_storm(tmp_path, faults):
     seed = int(os.environ.get("QUEEN_TEST_SEED", random.getrandbits(32)))

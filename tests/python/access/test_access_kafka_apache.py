@@ -1,10 +1,10 @@
 """Apache Kafka with its standard authorizer as oracle, its tools, and Streams with the rights that its manual lists."""
 
-import os
 import random
 import subprocess
 
 import pytest
+from budget import ByShare
 from conftest import TIMEOUT_S, eventually
 from kafka_batches import batch
 from kafka_clients import BUILT, JARS, QUICK_START
@@ -46,9 +46,7 @@ from users import OPERATOR_KEY
 
 from perf.lib.apache_kafka import VERSION, java
 
-pytestmark = [pytest.mark.full, pytest.mark.timeout(1200)]
-
-SEEDS = range(int(os.getenv("QUEEN_ACCESS_SEEDS", "100")))
+pytestmark = pytest.mark.full
 
 
 class Authorizing(Reference):
@@ -124,11 +122,12 @@ def prepare(admin, user, names, rules):
     wait_until("the rules", lambda: list_rules(admin) == sorted(set(rules)))
 
 
-def test_seeded_rules_and_requests_get_the_verdicts_of_apache_kafka(reference, site, record_property):
+@pytest.mark.parametrize("seeds", [ByShare(0.5, 15)])
+def test_seeded_rules_and_requests_get_the_verdicts_of_apache_kafka(reference, site, record_property, seeds):
     user = Wire(reference.sasl_port)
     ok(user.log_in(PASSWORD))
     admin, differences, outcomes = reference.connect(), [], set()
-    for seed in SEEDS:
+    for seed in range(seeds):
         names = [f"s{seed}-a", f"s{seed}-ab", f"s{seed}-b"]
         rules, choose = seeded_rules(seed, names), random.Random(seed)
         prepare(admin, user, names, rules)
@@ -143,7 +142,7 @@ def test_seeded_rules_and_requests_get_the_verdicts_of_apache_kafka(reference, s
                     differences.append(f"seed {seed}, {probe.name} of {chosen}: Kafka {theirs}, ours {ours}")
     assert not differences, "\n".join(differences)
     assert {(probe.name, is_refused) for probe in COMMON_PROBES if probe.needs for is_refused in (True, False)} <= outcomes
-    record_property("verdicts", len(SEEDS) * 3 * len(MORE_PROBES + COMMON_PROBES))
+    record_property("verdicts", seeds * 3 * len(MORE_PROBES + COMMON_PROBES))
 
 
 def login(key):

@@ -17,6 +17,7 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from budget import ByShare
 from conftest import TIMEOUT_S, eventually, private_server
 from lock_clients import Api, Unavailable, brokers
 
@@ -110,7 +111,7 @@ def test_a_holder_that_was_paused_commits_nothing(nodes, apis, name, pause_s):
     assert apis[0].payloads(name) == [0, 1, 2]
 
 
-@sizes(["rounds"], [1], [25])
+@sizes(["rounds"], [1], [ByShare(0.3, 3)])
 def test_a_broker_that_is_paused_under_guarded_steps_keeps_nobody_from_the_lock(nodes, apis, name, rounds, time_factor):
     a, b = apis
     committed, pauses = [], random.Random(13)
@@ -178,7 +179,7 @@ def crash(url):
     eventually("the database", lambda: query(url, checkpointer, may_fail=True) not in ("", before))
 
 
-@sizes(["count", "seconds"], [4, 0], [32, 30])
+@sizes(["count", "seconds"], [4, 0], [32, ByShare(1, 10)])
 def test_tokens_only_rise_while_brokers_and_the_database_are_killed(url, nodes, apis, name, count, seconds):
     # For each permit: when it was asked for, when it was there, and its token.
     holdings, committed = [], []
@@ -258,7 +259,7 @@ def send_and_hang_up(node, body, answer_bytes):
             connection.recv(answer_bytes)
 
 
-@sizes(["count"], [30], [500])
+@sizes(["count"], [30], [ByShare(10, 60)])
 def test_a_transaction_whose_answer_was_cut_is_repeated_at_the_other_broker_without_effect(nodes, apis, name, count):
     cuts = random.Random(17)
     apis[0].call("POST", "push", {"items": [{"queue": f"{name}-in", "payload": number} for number in range(count)]})

@@ -1,7 +1,4 @@
-"""The spool: what is answered `buffered` is stored once and in order, whatever happens to the broker or the database.
-
-SPOOL_OUTAGES sets the number of rounds of the long test, and SPOOL_OUTAGE_S the length of each.
-"""
+"""The spool: what is answered `buffered` is stored once and in order, whatever happens to the broker or the database."""
 
 import contextlib
 import http.client
@@ -18,6 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from budget import ByShare
 from conftest import eventually
 from deployment import Deployment
 from kafka_batches import batch
@@ -412,10 +410,7 @@ def test_with_deduplication_a_batch_that_another_facade_has_pushed_is_stored_onc
 
 @pytest.mark.parametrize("rounds, outage_s", [
     pytest.param(1, 0.5, id="short"),
-    pytest.param(
-        int(os.getenv("SPOOL_OUTAGES", "20")), float(os.getenv("SPOOL_OUTAGE_S", "10")), id="long",
-        marks=[pytest.mark.full, pytest.mark.early],
-    ),
+    pytest.param(ByShare(0.07, 2), 10, id="long", marks=pytest.mark.full),
 ])
 def test_outages_and_kills_lose_and_double_nothing(start, postgres, record_property, rounds, outage_s):
     node, chance = start(DATABASE_URL=postgres.url, **ON_OUTAGE), random.Random(rounds)

@@ -13,6 +13,7 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from budget import ByShare
 from conftest import TIMEOUT_S, eventually, fresh_database
 from credentials import SECRET, TENANTS, token
 from holding_proxy import HoldingProxy
@@ -348,7 +349,7 @@ def test_a_wait_counts_once_and_is_no_slow_request(name):
         assert not [each for each in api.call("GET", "slow")["requests"] if each["totalUs"] >= 600_000]
 
 
-@pytest.mark.parametrize("rounds", [5, pytest.param(100, marks=pytest.mark.full)])
+@pytest.mark.parametrize("rounds", [5, pytest.param(ByShare(2, 10), marks=pytest.mark.full)])
 def test_waiters_at_two_brokers_never_share_a_permit_and_lose_none(pair, name, rounds):
     holders = {}
 

@@ -1,18 +1,18 @@
 """Kafka's copier, Streams, Flink and Connect handle each record once, while they and the brokers are killed.
 
-QUEEN_EXACTLY_ONCE_TEST_S shortens the killing in each test to that many seconds. Every kind of kill still happens.
+The killing lasts for the share of each test. Every kind of kill happens at least once.
 """
 
 import contextlib
 import itertools
 import json
-import os
 import random
 import re
 import time
 import urllib.request
 
 import pytest
+from budget import share_s
 from confluent_kafka import Producer
 from conftest import TIMEOUT_S, free_ports
 from kafka_applications import Reader, read_all
@@ -29,9 +29,9 @@ KILL_INTERVAL_S = 10
 COPIER_LOT = 20_000
 
 
-def turns(full_s, at_least=1):
+def turns(at_least=1):
     """Yields the numbers from 0 until the time is over."""
-    deadline = time.monotonic() + min(full_s, int(os.getenv("QUEEN_EXACTLY_ONCE_TEST_S", full_s)))
+    deadline = time.monotonic() + share_s()
     return itertools.takewhile(lambda turn: turn < at_least or time.monotonic() < deadline, itertools.count())
 
 
@@ -76,7 +76,7 @@ def test_the_copier_copies_each_record_once_while_a_node_is_killed_every_ten_sec
 
         start_lot()
         is_due, kills = passes(0), 0
-        for _ in turns(60, at_least=len(brokers.nodes)):
+        for _ in turns(at_least=len(brokers.nodes)):
             copy_until(is_due)
             is_due, kills = passes(KILL_INTERVAL_S), kills + 1
             brokers.kill_next()
@@ -160,7 +160,7 @@ def test_streams_counts_right_while_brokers_and_the_application_are_killed_in_tu
 
     with counting(brokers, application, source, output) as flow:
         start()
-        for _ in turns(300):
+        for _ in turns():
             for kill in brokers.kill_next, start:
                 flow.run()
                 kill()
@@ -200,7 +200,7 @@ def test_flink_counts_right_over_restarts_from_checkpoints(brokers, application,
         brokers.kill_next()
         assert read_all(brokers, output) != read_all(brokers, output, "read_uncommitted")
         resume()
-        for _ in turns(30):
+        for _ in turns():
             for kill in brokers.kill_next, resume:
                 flow.run()
                 kill()
@@ -254,7 +254,7 @@ def test_connect_keeps_its_connector_over_restarts_of_everything_and_runs_it_exa
         flow = Flow(application, reader, lambda index: print(index, file=file))
         connect.start()
         connect.call("connectors", {"name": "lines", "config": config})
-        for _ in turns(30):
+        for _ in turns():
             flow.run()
             application.kill()
             brokers.kill_all()

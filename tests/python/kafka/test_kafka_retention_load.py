@@ -1,15 +1,11 @@
-"""Retention under load, for minutes: Kafka Streams' purges, and a fast writer with `retention.bytes`.
+"""Retention under load: Kafka Streams' purges, and a fast writer with `retention.bytes`."""
 
-QUEEN_RETENTION_TEST_S shortens each test to that many seconds, and QUEEN_RETENTION_TEST_MB_PER_S slows the writer. The
-size limit shrinks with its rate.
-"""
-
-import os
 import random
 import subprocess
 import time
 
 import pytest
+from budget import ByShare, share_s
 from conftest import eventually
 from kafka_batches import batch
 from kafka_clients import BUILT, JARS, QUICK_START
@@ -24,10 +20,6 @@ pytestmark = [pytest.mark.full, pytest.mark.early]
 MIB = 1 << 20
 VALUE_BYTES = 1000
 REPARTITION = "shuffle-by-value-repartition"
-
-
-def duration_s(full_s):
-    return int(os.getenv("QUEEN_RETENTION_TEST_S", full_s))
 
 
 def paced(per_s, seconds):
@@ -55,7 +47,7 @@ def run_streams(port, state_dir):
     try:
         wire.append(random_batch(1), topic=topic)
         eventually("the first repartitioned record", lambda: total(LATEST) == 1)
-        for _ in paced(10, duration_s(120)):
+        for _ in paced(10, max(20, share_s())):
             wire.append(random_batch(20), random.randrange(width), topic=topic)
             sent += 20
         eventually("all repartitioned records", lambda: total(LATEST) == 1 + sent)
@@ -87,11 +79,11 @@ def test_streams_purges_its_repartition_topic_in_apache_kafka(apache_kafka, tmp_
 
 
 @pytest.mark.usefixtures("own_server")
+@pytest.mark.parametrize("seconds", [ByShare(1, 30)])
 def test_a_fast_writer_neither_outruns_its_size_limit_nor_grows_the_store(
-    store, start_node, record_property, time_factor
+    store, start_node, record_property, time_factor, seconds
 ):
-    seconds, bytes_per_s = duration_s(300), float(os.getenv("QUEEN_RETENTION_TEST_MB_PER_S", "20")) * 1e6
-    limit_bytes = int(64 * MIB * bytes_per_s / 20e6)
+    bytes_per_s, limit_bytes = 20e6, 64 * MIB
     node = start_node(**store)
     wire = node.connect()
     create(wire, configs={"retention.bytes": str(limit_bytes)}, name=TOPIC)

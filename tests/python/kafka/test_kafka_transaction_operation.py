@@ -7,6 +7,7 @@ import subprocess
 import time
 
 import pytest
+from budget import ByShare
 from conftest import TIMEOUT_S, eventually
 from credentials import TENANTS, token
 from kafka_batches import batch
@@ -90,7 +91,7 @@ def test_after_a_crash_the_next_producer_or_the_timeout_aborts_what_is_open(brok
 
 
 @protocols
-@pytest.mark.parametrize("rounds", [3, pytest.param(60, marks=pytest.mark.full)])
+@pytest.mark.parametrize("rounds", [3, pytest.param(ByShare(0.5, 6), marks=pytest.mark.full)])
 def test_an_end_that_meets_a_crash_is_whole_and_can_be_repeated(brokers, versions, rounds):
     producer, group, chance = Producer(brokers, versions).start(), brokers.new_group(), random.Random(rounds)
     committed = []

@@ -13,6 +13,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from budget import ByShare
 from command import Cli
 from conftest import TIMEOUT_S, Broker, eventually, free_ports
 from mesh_nodes import PATIENT
@@ -20,8 +21,6 @@ from mesh_nodes import PATIENT
 from perf.lib.harness.broker import member_settings, peer_list
 from perf.lib.harness.relay import Relay
 
-IS_LONG = os.environ.get("QUEEN_TEST_LONG") == "1"
-RESTARTS = 30 if IS_LONG else 3
 # Each of three brokers owns two of them in the queue `presence`.
 ROOMS = [f"room-{number}" for number in range(1, 7)]
 EPHEMERAL = "/api/v1/ephemeral"
@@ -130,13 +129,14 @@ def load(producer, consumer):
             client.result()
 
 
-def test_rolling_restarts_fail_no_request_at_the_other_brokers(four, database, time_factor):
+@pytest.mark.parametrize("restarts", [3, pytest.param(ByShare(0.5, 6), marks=pytest.mark.full)])
+def test_rolling_restarts_fail_no_request_at_the_other_brokers(four, database, restarts, time_factor):
     """Each list has the broker itself, and one that is down."""
     nodes = four[:3]
     for node in nodes:
         node.start(QUEEN_MESH_PEERS=listing(four), QUEEN_SYNC_SECRET="old", DATABASE_URL=database)
     wait_for_members(nodes)
-    for node in itertools.islice(itertools.cycle(nodes), RESTARTS):
+    for node in itertools.islice(itertools.cycle(nodes), restarts):
         with load(*(other for other in nodes if other is not node)):
             assert node.stop() == 0
             node.start()
@@ -146,7 +146,8 @@ def test_rolling_restarts_fail_no_request_at_the_other_brokers(four, database, t
             wait_for_members(nodes)
 
 
-def test_a_broker_joins_and_leaves_and_the_secret_changes_without_another_restart(four, database):
+@pytest.mark.parametrize("linger_s", [0, pytest.param(12, marks=pytest.mark.full)])
+def test_a_broker_joins_and_leaves_and_the_secret_changes_without_another_restart(four, database, linger_s):
     *nodes, fourth = four
     for node in nodes:
         node.write(peers=listing(nodes), secret="old\n", previous="")
@@ -168,9 +169,8 @@ def test_a_broker_joins_and_leaves_and_the_secret_changes_without_another_restar
         wait_for_members(nodes)
         fourth.start(QUEEN_SYNC_SECRET="old")
         eventually("a refusal", lambda: "different QUEEN_SYNC_SECRET" in "".join(fourth.log))
-        if IS_LONG:
-            # Links that still have the old secret are closed by then.
-            time.sleep(12)
+        # Links that still have the old secret are closed after 12 s.
+        time.sleep(linger_s)
     assert [node.mesh()["peers"] for node in nodes] == [3] * 3
 
 

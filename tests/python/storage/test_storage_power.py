@@ -1,17 +1,17 @@
 """Power failures of the embedded store: whatever was not synced may be lost, and whatever was answered has to be there.
 
 The seed gives the load, the moments and what is lost. The order of the broker's threads differs from run to run, so a
-test that fails leaves the disk that it has failed on. QUEEN_POWER_SEEDS is the number of seeds of the long forms.
+test that fails leaves the disk that it has failed on.
 """
 
 import contextlib
 import functools
-import os
 import shutil
 import time
 from random import Random
 
 import pytest
+from budget import SEED
 from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 from conftest import TIMEOUT_S, eventually
 from kafka_batches import batch
@@ -32,7 +32,7 @@ from power_clients import (
 from power_disk import ALL_LOST, Disk, Kind, MixedFate, compile_library
 from power_lives import Life, run_rounds, running
 
-SEEDS = range(1, 1 + int(os.getenv("QUEEN_POWER_SEEDS", "12")))
+SEEDS = range(SEED + 1, SEED + 13)
 EPOLL = {"QUEEN_IO": "epoll"}
 NO_JOURNAL = {"QUEEN_STORE_FEATURES": "bodiesApart"}
 

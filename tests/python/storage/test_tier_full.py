@@ -1,13 +1,9 @@
-"""Tiering with SeaweedFS: a large log, brokers that are killed at every step, outages, and the way back.
-
-QUEEN_TEST_TIER_BYTES is the size of the large log, and QUEEN_TEST_TIER_OUTAGE_S the length of each outage.
-"""
+"""Tiering with SeaweedFS: a large log, brokers that are killed at every step, outages, and the way back."""
 
 import base64
 import concurrent.futures
 import contextlib
 import itertools
-import os
 import threading
 import time
 import urllib.error
@@ -15,6 +11,7 @@ import uuid
 from random import Random
 
 import pytest
+from budget import ByShare
 from confluent_kafka import Consumer, Producer, TopicPartition
 from conftest import TIMEOUT_S, eventually
 from kafka_batches import batch, decode, values
@@ -46,8 +43,6 @@ from perf.lib.harness.postgres import query
 
 pytestmark = pytest.mark.full
 
-LOG_BYTES = int(os.getenv("QUEEN_TEST_TIER_BYTES", "10_000_000_000"))
-OUTAGE_S = float(os.getenv("QUEEN_TEST_TIER_OUTAGE_S", "60"))
 RECORD_BYTES, WIDTH = 1_000_000, 6
 ON_POSTGRES = pytest.mark.parametrize("site", ["postgres"], indirect=True)
 
@@ -89,8 +84,8 @@ def consumer_from_the_start(nodes, width):
 class LargeLog:
     """Records that all differ. They are cut from one block of noise, and those within 50 MB of each other share nothing."""
 
-    def __init__(self):
-        self.length = LOG_BYTES // RECORD_BYTES // WIDTH + 1
+    def __init__(self, log_bytes):
+        self.length = log_bytes // RECORD_BYTES // WIDTH + 1
         self.count = WIDTH * self.length
         self._noise = Random(1).randbytes(61_234_567 + RECORD_BYTES)
 
@@ -141,9 +136,9 @@ def wait_while_it_shrinks(node, size, bound):
 
 
 @ON_POSTGRES
-@pytest.mark.timeout(2400)
-def test_three_brokers_take_ten_times_the_local_limit_and_every_byte_is_read_back(site, record_property):
-    log, limit_bytes = LargeLog(), LOG_BYTES // 10
+@pytest.mark.parametrize("log_bytes", [ByShare(20e6, 10**9, 10**10)])
+def test_three_brokers_take_ten_times_the_local_limit_and_every_byte_is_read_back(site, log_bytes, record_property):
+    log, limit_bytes = LargeLog(log_bytes), log_bytes // 10
     settings = {"QUEEN_TIER_AFTER_S": NEVER_S, "QUEEN_TIER_LOCAL_BYTES": limit_bytes}
     # The defaults, where other tests are in a hurry.
     settings |= dict.fromkeys(["QUEEN_TIER_DELETE_AFTER_S", "RETENTION_INTERVAL_MS"])
@@ -166,24 +161,24 @@ def test_three_brokers_take_ten_times_the_local_limit_and_every_byte_is_read_bac
     record_property("bytes in the database after the last record", database_bytes())
     with timed("move the rest"):
         wait_while_it_shrinks(nodes[0], lambda: nodes[0].tier()["localBytes"], limit_bytes)
-        wait_while_it_shrinks(nodes[0], database_bytes, LOG_BYTES // 4 - 1)
+        wait_while_it_shrinks(nodes[0], database_bytes, log_bytes // 4 - 1)
     bucket_bytes = sum(site.bucket.server.sizes(site.bucket.prefix).values())
     record_property("bytes in the bucket", bucket_bytes)
-    assert 0.75 * LOG_BYTES < bucket_bytes < 1.05 * log.count * RECORD_BYTES
+    assert 0.75 * log_bytes < bucket_bytes < 1.05 * log.count * RECORD_BYTES
     assert sorted(node.tier()["phase"] for node in nodes) == ["following", "following", "moving"]
 
     for node in nodes:
         node.restart()
     with timed("consume with Kafka"), consumer_from_the_start(nodes, WIDTH) as consumer:
         log.verify(consumed(consumer))
-    assert sum(node.metric("queen_tier_read_bytes_total") for node in nodes) > 0.75 * LOG_BYTES
+    assert sum(node.metric("queen_tier_read_bytes_total") for node in nodes) > 0.75 * log_bytes
     with timed("pop over HTTP"):
         log.verify(popped(nodes))
     assert nodes[0].pop() == []
     assert sum(node.metric("queen_tier_read_errors_total") for node in nodes) == 0
     record_property("peak memory of the brokers in MiB", [node.peak_memory_mib() for node in nodes])
     record_property("bytes in the database at the end", database_bytes())
-    assert database_bytes() < LOG_BYTES / 4
+    assert database_bytes() < log_bytes / 4
 
 
 def test_the_mover_keeps_up_with_producers_that_are_faster_than_its_least_rate(site):
@@ -391,10 +386,10 @@ def old_readers(node, consumer):
     }
 
 
-@pytest.mark.timeout(OUTAGE_S + 300)
+@pytest.mark.parametrize("outage_s", [ByShare(1, 5, 60)])
 @pytest.mark.parametrize("fault", ["stopped", "frozen", "refusing"])
 def test_in_an_outage_the_tail_is_served_and_old_readers_retry_and_skip_nothing(
-    site, proxy, fault, record_property, time_factor
+    site, proxy, fault, outage_s, record_property, time_factor
 ):
     outage = proxy.refusing if fault == "refusing" else getattr(site.bucket.server, fault)
     settings = SMALL_OBJECTS | QUICK_ORPHANS | (proxy.settings if fault == "refusing" else {})
@@ -415,7 +410,7 @@ def test_in_an_outage_the_tail_is_served_and_old_readers_retry_and_skip_nothing(
             pool = stack.enter_context(concurrent.futures.ThreadPoolExecutor(len(readers)))
             stack.callback(given_up.set)
             calls = {name: pool.submit(read_with_retries, it[0], len(old), given_up) for name, it in readers.items()}
-            tail, end_s = Tail(writer, reader, len(old)), time.monotonic() + OUTAGE_S
+            tail, end_s = Tail(writer, reader, len(old)), time.monotonic() + outage_s
             # A short outage lasts until the broker has given up a request of each kind.
             is_noticed = False
             while time.monotonic() < end_s + (0 if is_noticed else TIMEOUT_S):
