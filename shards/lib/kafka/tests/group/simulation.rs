@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use queen_kafka::group::{Group, GroupState, Reply, SyncRequest};
-use queen_testing::{Random, seeds, share};
+use queen_testing::{Random, seeds};
 use queen_wire::kafka::{ErrorCode, join_group};
 
 use super::*;
