@@ -127,7 +127,7 @@ def test_the_page_sums_all_brokers_leads_to_each_and_names_one_that_is_down(star
 
 
 def test_the_pages_of_both_releases_load_and_work_during_an_upgrade(start_three, open_tab):
-    older, newer, _ = nodes = start_three(os.environ["QUEEN_LAST_RELEASE_BIN"])
+    older, newer, _ = nodes = start_three(os.environ["QUEEN_BEFORE_LEASES_BIN"])
     push(newer, "durable", "orders", ["a", "b"])
     for error in "timeout", "other":
         fail(newer, "orders", "workers", error)

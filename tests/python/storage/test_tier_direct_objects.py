@@ -166,8 +166,8 @@ def test_an_object_that_arrives_after_its_row_was_reaped_is_deleted(direct_site)
 
 
 @pytest.mark.full
-def test_the_last_release_reads_and_reaps_direct_objects_and_writes_to_the_database(direct_site):
-    older = mover(direct_site, program=os.environ["QUEEN_LAST_RELEASE_BIN"], **QUICK_ORPHANS)
+def test_a_release_without_direct_writes_reads_and_reaps_their_objects_and_writes_to_the_database(direct_site):
+    older = mover(direct_site, program=os.environ["QUEEN_BEFORE_LEASES_BIN"], **QUICK_ORPHANS)
     node = direct_site.start(**QUICK_ORPHANS)
     writer = Writer(direct_site, node)
     for _ in range(3):

@@ -158,11 +158,17 @@ def serving_users(data_dir, store):
         print("".join(node.log))
 
 
-@pytest.fixture(params=["QUEEN_BEFORE_USERS_BIN", "QUEEN_LAST_RELEASE_BIN"])
+@pytest.fixture
 def older(request):
-    return os.environ[request.param]
+    return os.environ[f"QUEEN_{request.param}_BIN"]
 
 
+def releases(*names):
+    """Runs a test with each of these as `older`. The name is in the test's id, so that `-k` can choose releases."""
+    return pytest.mark.parametrize("older", names, indirect=True)
+
+
+@releases("BEFORE_USERS", "BEFORE_LEASES", "LAST_RELEASE")
 def test_data_of_every_kind_opens_after_an_upgrade_and_after_going_back(store, older, tmp_path):
     with TierSite(tmp_path, store.get("DATABASE_URL")) as site:
         data = Data(site, older)
@@ -189,6 +195,7 @@ def test_data_of_every_kind_opens_after_an_upgrade_and_after_going_back(store, o
         data.check_what_never_changes(wire, api)
 
 
+@releases("BEFORE_USERS", "BEFORE_LEASES", "LAST_RELEASE")
 def test_a_backup_of_a_release_is_restored_and_replaced(older, tmp_path):
     with TierSite(tmp_path) as site:
         data, backup = Data(site, older), tmp_path / "backup"
@@ -204,9 +211,8 @@ def test_a_backup_of_a_release_is_restored_and_replaced(older, tmp_path):
         data.check_open_transaction_and_commit()
 
 
-def test_users_wait_for_their_feature_which_then_keeps_older_releases_out(store, tmp_path):
-    older = os.environ["QUEEN_BEFORE_USERS_BIN"]
-
+@releases("BEFORE_USERS")
+def test_users_wait_for_their_feature_which_then_keeps_older_releases_out(older, store, tmp_path):
     def run_older():
         node = HttpNode(tmp_path, older, **store)
         assert node.stop() == 0
@@ -226,11 +232,12 @@ def test_users_wait_for_their_feature_which_then_keeps_older_releases_out(store,
         Caller(admin.url, ann.key).ok("GET", "/auth/me")
 
 
-def test_the_last_release_keeps_the_option_for_direct_writes_and_refuses_to_set_it(tmp_path, database):
+@releases("BEFORE_LEASES")
+def test_a_release_without_direct_writes_keeps_their_option_and_refuses_to_set_it(older, tmp_path, database):
     with TierSite(tmp_path, database) as site:
         node = site.start(QUEEN_STORE_FEATURES="bodiesApart")
         node.fill([], configs={"direct.writes": "true"})
-        replace(node, os.environ["QUEEN_LAST_RELEASE_BIN"])
+        replace(node, older)
         node.configure(leaseTime=7)
         ok(replace_configs(node.connect(), "segment.ms", "5"))
         assert "Unknown topic config" in replace_configs(node.connect(), "direct.writes", "false").error_message
@@ -240,8 +247,8 @@ def test_the_last_release_keeps_the_option_for_direct_writes_and_refuses_to_set_
         assert node.connect().configs()["direct.writes"] == "true"
 
 
-def test_users_jobs_and_streams_open_after_an_upgrade_and_after_going_back(store, tmp_path):
-    older = os.environ["QUEEN_LAST_RELEASE_BIN"]
+@releases("BEFORE_LEASES", "LAST_RELEASE")
+def test_users_jobs_and_streams_open_after_an_upgrade_and_after_going_back(older, store, tmp_path):
     node = HttpNode(tmp_path, older, **store, **USERS, **SWITCH)
     try:
         data = DataWithUsers(node.url)
@@ -256,8 +263,9 @@ def test_users_jobs_and_streams_open_after_an_upgrade_and_after_going_back(store
 
 
 @pytest.mark.parametrize("is_upgrade", [True, False], ids=["upgrade", "back"])
-def test_frames_that_are_not_applied_are_replayed_by_the_other_version(tmp_path, faults, is_upgrade):
-    writer, reader = [os.environ["QUEEN_LAST_RELEASE_BIN"], None][::1 if is_upgrade else -1]
+@releases("BEFORE_LEASES", "LAST_RELEASE")
+def test_frames_that_are_not_applied_are_replayed_by_the_other_version(older, tmp_path, faults, is_upgrade):
+    writer, reader = [older, None][::1 if is_upgrade else -1]
     embedded = Store(tmp_path / "data", QUEEN_BODY_FILE_BYTES=str(4 << 20), QUEEN_STORE_FEATURES="bodiesApart,journal", **SWITCH)
     try:
         embedded.start(program=writer, **faults.settings)
@@ -286,8 +294,9 @@ def test_frames_that_are_not_applied_are_replayed_by_the_other_version(tmp_path,
         embedded.kill()
 
 
-def test_the_sla_check_says_what_it_lacks_beside_the_last_release(start_node, database):
-    older, newer, _ = start_mesh(start_node, database, [os.environ["QUEEN_LAST_RELEASE_BIN"], None, None])
+@releases("BEFORE_LEASES")
+def test_the_sla_check_says_what_it_lacks_beside_a_release_without_cluster_views(older, start_node, database):
+    older, newer, _ = start_mesh(start_node, database, [older, None, None])
     older.configure(sla="99% within 1h")
 
     def ok_at_older():
@@ -301,14 +310,16 @@ def test_the_sla_check_says_what_it_lacks_beside_the_last_release(start_node, da
     assert newer.stop() == 0
 
 
-def test_the_last_release_writes_the_same_partition(start_node, database):
-    nodes = start_mesh(start_node, database, [os.environ["QUEEN_LAST_RELEASE_BIN"], None, None])
+@releases("BEFORE_LEASES", "LAST_RELEASE")
+def test_a_release_writes_the_same_partition(older, start_node, database):
+    nodes = start_mesh(start_node, database, [older, None, None])
     assert all(compete_with_pushes(nodes, 6000))
     assert nodes[1].metric("queen_store_moved_appends_total")
 
 
-def test_the_last_release_is_named_in_the_views_of_the_cluster_and_keeps_its_links(start_node, database):
-    older, newer, _ = start_mesh(start_node, database, [os.environ["QUEEN_LAST_RELEASE_BIN"], None, None])
+@releases("BEFORE_LEASES")
+def test_a_release_without_cluster_views_is_named_in_them_and_keeps_its_links(older, start_node, database):
+    older, newer, _ = start_mesh(start_node, database, [older, None, None])
     logged = len(newer.log)
     for path in LIVE, SLOW:
         view(newer, path, missing={"queen-1": "olderRelease"})
@@ -319,9 +330,9 @@ def test_the_last_release_is_named_in_the_views_of_the_cluster_and_keeps_its_lin
     assert not [line for line in newer.log[logged:] if "is down" in line]
 
 
-def test_the_last_release_shares_cursors_until_leases_per_message_are_on(store, tmp_path):
-    older, enable = os.environ["QUEEN_LAST_RELEASE_BIN"], ("PUT", "system/features", {"enable": ["shared-leases"]})
-    nodes = {}
+@releases("BEFORE_LEASES")
+def test_a_release_without_leases_per_message_shares_cursors_until_they_are_on(older, store, tmp_path):
+    nodes, enable = {}, ("PUT", "system/features", {"enable": ["shared-leases"]})
 
     def at(program):
         """On PostgreSQL both run side by side. On SQLite they take turns."""
@@ -361,8 +372,9 @@ def test_the_last_release_shares_cursors_until_leases_per_message_are_on(store, 
     assert refused.returncode == 2 and '"shared-leases"' in refused.stderr
 
 
-def test_the_last_release_refuses_a_redrive_by_error(tmp_path, request):
-    older = Broker(tmp_path, program=os.environ["QUEEN_LAST_RELEASE_BIN"])
+@releases("BEFORE_LEASES")
+def test_a_release_without_redrives_by_error_refuses_them(older, tmp_path, request):
+    older = Broker(tmp_path, program=older)
     request.addfinalizer(older.kill)
     jobs = Jobs(older.url)
     jobs.push("a")
