@@ -4,6 +4,8 @@ import contextlib
 import json
 import os
 import subprocess
+import sys
+from pathlib import Path
 
 import pytest
 from cluster_views import LIVE, SLOW, output, view
@@ -14,16 +16,22 @@ from job_site import HOUR_MS, SWITCH, Jobs, names
 from kafka_batches import Record, batch
 from kafka_compaction import EAGER, read
 from kafka_configs import replace_configs
-from kafka_node import HttpNode, Node
+from kafka_node import HttpNode, Node, new_name
+from kafka_retention import alter
+from kafka_shares import ACCEPT, LIMIT, REJECT, RELEASE, ShareGroup, Worker, acquired
 from kafka_transactions import Brokers, Producer
-from kafka_wire import ok
+from kafka_wire import TOPIC, ok
 from lock_clients import Api
+from message_leases import Parallel
 from shared_partitions import compete_with_pushes, start_mesh
 from storage_site import Store, values
 from store_features import catch_up
 from stream_queries import Query, upsert
-from tier_site import NEVER_S, TierSite, digests, noise
+from tier_direct import Writer, direct_site  # noqa: F401
+from tier_site import NEVER_S, QUICK_ORPHANS, TierSite, digests, noise
 from users import OPERATOR_KEY, USERS, Caller, Operator
+
+from perf.lib.place import ROOT
 
 pytestmark = pytest.mark.full
 
@@ -145,6 +153,41 @@ class DataWithUsers:
         assert self.stream.state(self.partition) == {"checks": self.checks}
         self.checks += 1
         assert self.stream.cycle(self.partition, upsert("checks", self.checks))["success"]
+
+
+class Unfinished:
+    """Leaves jobs with leases per message, and records of a share group, in every state. `finish` takes another broker."""
+
+    def __init__(self, node):
+        self.jobs = jobs = Parallel(node.url, new_name()).create(retryLimit=1, deadLetterQueue=True)
+        self.leased, done, delayed, dead, failed = jobs.take("leased", "done", "delayed", "dead", "failed")
+        jobs.push("new")
+        jobs.ack(done)
+        jobs.delay(delayed)
+        jobs.ack(dead, "dlq")
+        jobs.ack(failed, "failed")
+        self.holder = Worker(ShareGroup(node, {LIMIT: "2"}).append(5))
+        self.holder.take(4)
+        assert self.holder.ack((1, 3, ACCEPT, RELEASE, REJECT)) == 0
+
+    def finish(self, node):
+        jobs, group = Parallel(node.url, self.jobs.queue), self.holder.group
+        assert jobs.unfinished() == (1, 1, 1)
+        failed, new = jobs.await_pop() + jobs.await_pop()
+        assert [(it["data"], it["deliveryAttempt"]) for it in (failed, new)] == [("failed", 2), ("new", 1)]
+        assert jobs.pop() == [], "the lease and the delay last"
+        jobs.ack_all([self.leased, new])
+        jobs.ack(failed, "failed")
+        assert (jobs.letters(), jobs.unfinished()) == (["dead", "failed"], (0, 1, 0))
+
+        # The holder's first connection stays open, or its broker would release the record.
+        group.wire, holder, other = node.connect(), Worker(group, node.connect()), Worker(group, node.connect())
+        holder.id = self.holder.id
+        eventually("the topic", lambda: group.wire.describe(group.topic).error_code == 0)
+        assert (other.take(2), other.values[2], acquired(other.fetch())) == ({2: 2, 4: 1}, b"2", {})
+        assert (holder.open().ack((0, 0, ACCEPT)), other.ack((2, 2, RELEASE), (4, 4, ACCEPT))) == (0, 0)
+        assert len(jobs.ok("GET", f"dlq?queue={group.topic}")["messages"]) == 2, "one rejected, one at the limit"
+        assert acquired(other.fetch()) == {}
 
 
 @contextlib.contextmanager
@@ -383,3 +426,64 @@ def test_a_release_without_redrives_by_error_refuses_them(older, tmp_path, reque
         assert jobs.send("POST", "dlq/redrive", {"queue": jobs.queue} | error).status == 400
     assert "older release" in Cli(jobs.url).error("dlq", "redrive", jobs.queue, "--error", "timeout", "-y")
     assert Cli(jobs.url).json("dlq", "redrive", jobs.queue, "-y")["redriven"] == 1
+
+
+@releases("LAST_RELEASE")
+def test_leases_per_message_and_share_groups_go_on_after_an_upgrade_and_after_going_back(older, start_node, store):
+    node = start_node(program=older, **store, **SWITCH)
+    for program in None, older:
+        work = Unfinished(node)
+        member = Worker(work.holder.group).join()
+        node.restart(program)
+        member.wire = node.connect()
+        assert (ok(member.beat()).assignment, member.member_epoch) == (None, 1)
+        work.finish(node)
+        assert work.holder.group.lag() == 0
+
+
+@releases("LAST_RELEASE")
+def test_each_version_finishes_the_jobs_and_shared_records_of_the_other_in_one_cluster(older, start_node, database):
+    old, new, _ = start_mesh(start_node, database, [older, None, None], **SWITCH)
+    Unfinished(old).finish(new)
+    Unfinished(new).finish(old)
+
+
+@pytest.mark.parametrize("is_upgrade", [True, False], ids=["upgrade", "back"])
+@releases("LAST_RELEASE")
+def test_direct_writes_are_read_continued_and_reaped_by_the_other_version(older, direct_site, is_upgrade):  # noqa: F811
+    first, second = [older, None][:: 1 if is_upgrade else -1]
+    writer = Writer(direct_site, direct_site.start(program=first, **QUICK_ORPHANS))
+    writer.write_direct()
+    assert writer.node.stop() == 0
+    mover = direct_site.start(program=second, **QUICK_ORPHANS)
+    mover.wait_for(phase="moving")
+    for node in mover, direct_site.start(program=first, **QUICK_ORPHANS), mover:
+        writer.node, writer.wire = node, node.connect()
+        eventually("the other's writes", lambda: digests(writer.wire.values()) == digests(writer.values))
+        writer.write_direct()
+    direct_site.wait_until_settled()
+    alter(writer.wire, TOPIC, "retention.ms", "1")
+    eventually("an empty bucket", lambda: not direct_site.objects() and not direct_site.index())
+
+
+@pytest.mark.parametrize("is_upgrade", [True, False], ids=["older client", "older broker"])
+@releases("LAST_RELEASE")
+def test_the_python_client_passes_its_tests_with_the_broker_of_the_other_version(older, tmp_path, is_upgrade):
+    if is_upgrade:
+        # The release's directory is named after its commit.
+        archive = ["git", "-C", ROOT, "archive", Path(older).parent.name, "clients/python", "tests/python", "perf/lib"]
+        subprocess.run(["tar", "-xC", tmp_path], input=subprocess.check_output(archive), check=True)
+    source, broker = (tmp_path, os.environ["QUEEN_BIN"]) if is_upgrade else (ROOT, older)
+    tests = [source / f"tests/python/clients/test_own_{name}.py" for name in ("calls", "queues", "workers")]
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *tests]
+    subprocess.run(command, env=os.environ | {"QUEEN_BIN": broker}, check=True)
+
+
+@pytest.mark.parametrize("is_upgrade", [True, False], ids=["older client", "older broker"])
+@releases("LAST_RELEASE")
+def test_the_rust_client_passes_its_tests_with_the_broker_of_the_other_version(older, is_upgrade):
+    """Beside each broker is `client-tests`, the program of its tests/client."""
+    own, other = [older, os.environ["QUEEN_BIN"]][:: 1 if is_upgrade else -1]
+    command = [Path(own).with_name("client-tests"), "thin::", "message_leases::our_client"]
+    ended = subprocess.run(command, env=os.environ | {"QUEEN_BIN": other}, stdout=subprocess.PIPE, text=True, check=False)
+    assert ended.returncode == 0 and all(f"test {name}" in ended.stdout for name in command[1:]), ended.stdout
