@@ -74,8 +74,9 @@ def test_a_client_that_leaves_its_long_poll_takes_no_message_lease_or_lock(node,
 
 
 def test_the_timeouts_outlast_the_longest_waits(start_proxy):
-    assert all(int(seconds) > 300 for seconds in re.findall(r"timeout (?:client|server) (\d+)s", CONFIGURATION))
+    client_s, server_s = (re.search(rf"(?m)^ *timeout {side} (\d+)s$", CONFIGURATION)[1] for side in ("client", "server"))
+    assert min(int(client_s), int(server_s)) > 300
     # Only a durable pop may wait for more than five minutes.
-    proxy = Caller(f"http://127.0.0.1:{start_proxy(re.sub('server [0-9]+s', 'server 100ms', CONFIGURATION))}", None)
+    proxy = Caller(f"http://127.0.0.1:{start_proxy(CONFIGURATION.replace(f'server {server_s}s', 'server 100ms'))}", None)
     assert proxy.call("GET", "/api/v1/pop/queue/q?wait=true&timeout=300")[0] == 204
     assert proxy.call("GET", "/internal/peer")[0] == 403
