@@ -263,6 +263,8 @@ def broker(folder):
 def run(text, port, limit_s=LIMIT_S):
     """Runs the blocks of a page against the broker on this port."""
     blocks, _ = markdown_page.split(text)
+    if not any(block.language == "console" for block in blocks):
+        raise Difference("the page has no console block")
     with tempfile.TemporaryDirectory() as folder:
         session = Session(folder, port, limit_s)
         try:

@@ -19,7 +19,7 @@ README_LINES_MAX = 180
 FIRST_PAGES = [README, *sorted((ROOT / "docs/start").glob("*.md"))]
 # What these show does not depend on ids, so it can be run as well.
 GUIDES = ["keys", "rembus", "workers", "headers", "streams"]
-RUN_PAGES = [*FIRST_PAGES, *(ROOT / f"docs/guide/{name}.md" for name in GUIDES)]
+RUN_PAGES = [page for page in FIRST_PAGES if page.stem != "limitations"] + [ROOT / f"docs/guide/{name}.md" for name in GUIDES]
 
 
 class Pages(unittest.TestCase):
