@@ -1,7 +1,6 @@
 """The binary bodies of pushes and transactions. tests/live_client sends them with the published client's compressor."""
 
 import json
-import re
 import socket
 import struct
 import urllib.request
@@ -91,8 +90,8 @@ def digits(count, form=b"QPB1\x08"):
 def assert_polls_were_short(node):
     """The broker counts the work of each poll, so this needs no clock. A poll has 200 units, and may finish its last step."""
     with urllib.request.urlopen(f"{node.url}/metrics/prometheus", timeout=TIMEOUT_S) as response:
-        polls = re.findall(r"^queen_task_largest_poll_units(\S+) (\d+)$", response.read().decode(), re.MULTILINE)
-    assert not [(task, units) for task, units in polls if int(units) > 600]
+        polls = [line for line in response.read().decode().splitlines() if line.startswith("queen_task_largest_poll_units")]
+    assert not [line for line in polls if float(line.split()[-1]) > 600]
 
 
 def route_of(body):

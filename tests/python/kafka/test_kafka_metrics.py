@@ -30,7 +30,7 @@ def test_each_api_has_a_histogram_of_its_times(node, wire):
     counts = dict(re.findall(rf'^{DURATION}_count{{api="(\w+)"}} (\d+)$', page(node), re.MULTILINE))
     assert counts == dict(re.findall(r'^queen_kafka_requests_total{api="(\w+)"} (\d+)$', page(node), re.MULTILINE))
     assert (counts["Produce"], counts["Fetch"], counts["SyncGroup"]) == ("3", "1", "1")
-    assert node.metric(f'{DURATION}_bucket{{api="Fetch",le="0.1"}}') == 0
+    assert f'{DURATION}_bucket{{api="Fetch",le="0.1"}} 0\n' in page(node)
     assert node.metric(f'{DURATION}_bucket{{api="Fetch",le="60"}}') == 1
     assert node.metric(f'{DURATION}_sum{{api="Fetch"}}') >= 0.12
 

@@ -116,7 +116,7 @@ def test_panels_use_the_chosen_data_source_and_do_not_overlap():
             assert panel["datasource"]["uid"] == "${datasource}" and panel["fieldConfig"]["defaults"]["unit"]
     assert len(cells) == len(set(cells)) and max(x for x, _ in cells) == 23
     for query in QUERIES:
-        assert all('job="$job", instance=~"$instance"' in matchers for _, matchers in SELECTOR.findall(query)), query
+        assert {'job="$job", instance=~"$instance"' in matchers for _, matchers in SELECTOR.findall(query)} == {True}, query
 
 
 def test_every_series_and_label_of_the_board_and_the_rules_is_in_a_live_scrape(scraped):
@@ -131,6 +131,7 @@ def test_every_series_and_label_of_the_board_and_the_rules_is_in_a_live_scrape(s
         uses += [(filled(target["expr"], sla["value"]), target["legendFormat"]) for sla in VARIABLES["sla"]["options"]]
     for query, text in set(uses):
         labels = set(TARGET_LABELS)
+        assert SELECTOR.search(query), query
         for name, matchers in SELECTOR.findall(query):
             samples = live.get(name, [])
             for label, operator, value in MATCHER.findall(matchers):

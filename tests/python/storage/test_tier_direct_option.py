@@ -56,7 +56,7 @@ def test_a_broker_that_ignores_the_option_says_why_and_writes_as_usual(tmp_path,
         wire = node.fill(values, configs=DIRECT)
         node.logged("direct.writes", "ignored", reason)
         assert reason in documentation(wire) and "no effect" in documentation(wire)
-        assert node.metric("queen_tier_direct") == 0
+        assert node.metric("queen_tier_direct_") == 0
         ignored = configure(node, directWrites=True).ignored
         assert ignored.startswith("directWrites (") and reason in ignored
         ended = node.run("queue", "set", TOPIC, "directWrites=true", "--url", node.url, "-o", "json")
