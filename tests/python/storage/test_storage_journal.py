@@ -39,6 +39,11 @@ def store(tmp_path):
     store.kill()
 
 
+def takes_direct_writes(directory):
+    trial = ["dd", "if=/dev/zero", f"of={directory.parent}/trial", f"bs={BLOCK_BYTES}", "count=1", "oflag=direct", "status=none"]
+    return subprocess.run(trial, check=False).returncode == 0
+
+
 @pytest.fixture
 def served(store, faults):
     """A store whose disk can fail. Both partitions have a value, and the database has those."""
@@ -46,8 +51,9 @@ def served(store, faults):
     store.append(0)
     store.wire.append(batch(b"beside"), partition=1)
     wait_until_applied(store, 2)
-    if "ring" not in faults.calls(1):
+    if store.node.get("/status")["io"] != "io_uring" or not takes_direct_writes(store.directory):
         pytest.skip("this system has no io_uring, or its disk takes no direct writes")
+    assert "ring" in faults.calls(1)
     return store
 
 
