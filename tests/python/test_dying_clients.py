@@ -15,6 +15,7 @@ import threading
 import time
 from urllib.parse import urlsplit
 
+import pytest
 from conftest import eventually
 
 EPHEMERAL = "/api/v1/ephemeral"
@@ -141,6 +142,7 @@ def acknowledge(connection, ledger, rng, queue, messages):
             ledger.ack(queue, message["payload"])
 
 
+@pytest.mark.filterwarnings("error::pytest.PytestUnhandledThreadExceptionWarning")
 def test_clients_that_disconnect_lose_and_duplicate_nothing(broker):
     seed = int(os.environ.get("QUEEN_CHAOS_SEED", random.randrange(1 << 32)))
     print(f"QUEEN_CHAOS_SEED={seed}")

@@ -57,11 +57,12 @@ def test_headers_of_another_shape_or_without_the_feature_are_ignored_and_named(s
 
 def test_the_headers_of_a_timer_are_encrypted_and_follow_a_change_of_key(start_node):
     node = start_node("http", **{KEY: OLD_KEY})
-    jobs, secret = Jobs(node.url), "a value that no file may show"
+    jobs, secret, plain = Jobs(node.url), "a value that no file may show", "a value that the search finds"
     jobs.configure(encryptionEnabled=True)
-    jobs.ok("POST", "timers", [timer("late", HOUR_MS, headers={"secret": secret})])
+    jobs.ok("POST", "timers", [timer("late", HOUR_MS, headers={"secret": secret}), timer("a", HOUR_MS, queue="open", headers={"a": plain})])
     assert node.stop() == 0
-    assert not [file for file in node.data_dir.rglob("*") if file.is_file() and secret.encode() in file.read_bytes()]
+    stored = b"".join(file.read_bytes() for file in node.data_dir.rglob("*") if file.is_file())
+    assert [text.encode() in stored for text in (plain, secret)] == [True, False]
     node.settings |= {KEY: NEW_KEY, f"{KEY}_PREVIOUS": OLD_KEY}
     node.restart()
     eventually("the old key to go", lambda: OLD_ID not in ids_in_use(node))

@@ -55,7 +55,7 @@ class Data:
 
     def __init__(self, site, older):
         self.node = node = site.start(program=older, **{KEY: OLD_KEY})
-        assert all(feature["enabled"] for feature in node.call("GET", "system/features")["features"])
+        assert {feature["enabled"] for feature in node.call("GET", "system/features")["features"]} == {True}
         node.fill(MOVED, "moved")
         site.wait_until_moved()
         wire, api = replace(node, older, QUEEN_TIER_AFTER_S=NEVER_S)
@@ -89,6 +89,10 @@ class Data:
         api.call("POST", "system/maintenance", {"enabled": True})
         spooled = {"queue": "secret", "partition": "0", "payload": "spooled"}
         assert api.call("POST", "push", {"items": [spooled]})[0]["status"] == "buffered"
+        assert self.is_spooling()
+
+    def is_spooling(self):
+        return any(self.node.data_dir.glob("spool/*.spool"))
 
     def repeat(self, wire):
         assert wire.append(batch(b"once", producer=self.idempotent, sequence=0), topic="once") == 0
@@ -120,7 +124,7 @@ class DataWithUsers:
 
     def __init__(self, url):
         self.admin, self.jobs = admin, jobs = Operator(url), Jobs(url, key=OPERATOR_KEY)
-        assert all(feature["enabled"] for feature in jobs.ok("GET", "system/features")["features"])
+        assert {feature["enabled"] for feature in jobs.ok("GET", "system/features")["features"]} == {True}
         self.ann, self.removed = admin.add_user("ann", password="a long password"), admin.add_user("bob")
         admin.remove_user("bob")
         admin.allow("ann", "write", "pay", pattern="prefixed")
@@ -225,7 +229,7 @@ def test_data_of_every_kind_opens_after_an_upgrade_and_after_going_back(store, o
         assert eventually("the timer", lambda: api.payloads("later")) == [1]
         data.node.push("by the newer", queue="secret")
         data.node.fill(APART, "newer")
-        eventually("an empty spool", lambda: not list(data.node.data_dir.glob("spool/*.spool")))
+        eventually("an empty spool", lambda: not data.is_spooling())
 
         wire, api = replace(data.node, older)
         data.check_what_never_changes(wire, api)
