@@ -232,6 +232,7 @@ prepare_fuzz() {
 prepare_upgrade() {
     local release store group
     need_releases
+    ln -sf "$(printf '%s\n' "${programs[@]}" | awk -F '\t' '$1 == "tests/client/client" { print $3 }')" "$TARGET/quick/client-tests"
     for store in postgres sqlite; do
         for release in "${RELEASES[@]}"; do
             group="older releases"

@@ -119,7 +119,8 @@ need_engine() {
         CARGO_PROFILE_DEV_DEBUG=false cargo install --quiet --debug --root "${QUEEN_ENGINE%/bin/*}" --version 1.3.0 queen-engine
 }
 
-# Builds the broker of each release from its commit, once. They share a directory, and so the build of their dependencies.
+# Builds the broker of each release from its commit, once, and the tests of the last one's Rust client. They share a directory,
+# and so the build of their dependencies.
 need_releases() {
     local release commit directory flags build="$TARGET/older/build"
     for release in "${RELEASES[@]}"; do
@@ -133,6 +134,10 @@ need_releases() {
         # With the files' own times, Cargo would take the crates of the release before for these.
         git archive "$commit" | tar --extract --touch -C "$directory/source"
         if grep -q '^tier = ' "$directory/source/Cargo.toml"; then flags+=(--features tier); fi
+        if [[ $release == "${RELEASES[-1]}" ]]; then
+            cargo test --no-run --manifest-path "$directory/source/Cargo.toml" --locked --target-dir "$build" -p queen-client-tests --test client
+            find "$build/debug/deps" -name 'client-*' -executable -exec mv {} "$directory/client-tests" ';'
+        fi
         CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 cargo build --manifest-path "$directory/source/Cargo.toml" "${flags[@]}"
         mv "$build/debug/queen" "$directory/queen"
         rm -rf "$directory/source"

@@ -115,7 +115,8 @@ pub fn has_features(broker: SocketAddr) -> Result<bool, RunError> {
 
 fn features_off(broker: SocketAddr) -> Result<Vec<String>, RunError> {
     let features = request(broker, "GET", FEATURES, &Value::Null)?.json()["features"].take();
-    let off = features.as_array().into_iter().flatten().filter(|feature| feature["enabled"] == false);
+    let features = features.as_array().ok_or_else(|| RunError(format!("{broker} lists no features")))?;
+    let off = features.iter().filter(|feature| feature["enabled"] == false);
     Ok(off.filter_map(|feature| Some(feature["name"].as_str()?.to_owned())).collect())
 }
 

@@ -16,7 +16,7 @@ use crate::{
     cluster::{self, BROKERS, wait_for_members},
     ephemeral::Ephemeral,
     faults::{Context, SINGLE_BROKER, require_enough_messages},
-    features::{LastUpgrade, check_no_way_back, check_refusal, has_features},
+    features::{LastUpgrade, check_no_way_back, check_refusal, has_features, request},
     history::{Ack, AckItem, AckOutcome},
     judge::{Verdict, Violation, ViolationKind, judge},
     load::{Load, LoadConfig},
@@ -52,6 +52,7 @@ pub fn run(context: &Context<'_>, older: &Path, rounds: u32) -> Result<Verdict, 
     let addresses: Vec<_> = brokers.iter().map(Broker::address).collect();
     wait_for_members(&addresses)?;
     let older_has_features = has_features(addresses[0])?;
+    let older_needs_excuses = is_before_0_4(addresses[0])?;
     let load = Load::start(&addresses, context.seed, LOAD)?;
     // A single broker loses its ephemeral messages when it stops.
     let ephemeral = if brokers.len() > 1 { Some(Ephemeral::start(&addresses, context.seed)?) } else { None };
@@ -82,18 +83,18 @@ pub fn run(context: &Context<'_>, older: &Path, rounds: u32) -> Result<Verdict, 
         last.check_refusals(&addresses)?;
     }
     let has_new_features = last.enable_and_transact()?;
-    println!("new features were refused until the last upgrade, and transactions work at every broker");
     context.holders().turn_on(addresses[0])?;
     let ephemeral = ephemeral.map(Ephemeral::finish).transpose()?;
     let mut history = load.finish()?;
-    let OlderBrokers { stops: older_stops, runs: older_runs, .. } = older_brokers;
+    let (older_stops, older_runs) =
+        if older_needs_excuses { (older_brokers.stops, older_brokers.runs) } else { Default::default() };
     // A broker that is stopping answers every request it has processed, so pops without a response excuse no missing
-    // message. The exception is the older version: it may end a wait with an empty response while it takes messages for
+    // message. The exception is a version before 0.4: it may end a wait with an empty response while it takes messages for
     // it.
     let is_excused = |&(at_ns, _): &(u64, usize)| older_stops.iter().any(|stop| stop.contains(&at_ns));
     history.lost_pops =
         history.interrupted_pops.iter().filter(|pop| is_excused(pop)).map(|&(_, batch)| batch).collect();
-    // The older version may refuse an ack under a valid lease. That counts as no response.
+    // Such a version may also refuse an ack under a valid lease. That counts as no response.
     let ran_older = |ack: &Ack| {
         older_runs.iter().any(|(broker, run)| *broker == ack.broker && run.contains(&ack.answered_ns.unwrap_or(0)))
     };
@@ -119,6 +120,11 @@ pub fn run(context: &Context<'_>, older: &Path, rounds: u32) -> Result<Verdict, 
         println!("the older version has every feature, and still opens the store");
     }
     context.holders().require_use(require_enough_messages(verdict))
+}
+
+fn is_before_0_4(broker: SocketAddr) -> Result<bool, RunError> {
+    let health = request(broker, "GET", "/health", &serde_json::Value::Null)?.json();
+    Ok(["0.1.", "0.2.", "0.3."].iter().any(|old| health["version"].as_str().is_some_and(|it| it.starts_with(old))))
 }
 
 /// Upgrades all brokers, turns `bodiesApart` on and off again, and goes back to the older version.
