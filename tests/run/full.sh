@@ -38,10 +38,6 @@ readonly NOT_ON_GLOMMIO=(
     observability::an_idle_broker_does_not_show_up_as_iowait
 )
 
-# The commands get the variables that they name when they run.
-# shellcheck disable=SC2016
-readonly SHARE_S='QUEEN_TEST_SHARE_S' SEED='$QUEEN_TEST_SEED'
-
 # run_full [--minutes N] PART...
 run_full() {
     local minutes="" parts=() part weight workers weights=0 began_s=$SECONDS
@@ -157,7 +153,7 @@ add() {
 
 # add_durability GROUP ARGUMENTS
 add_durability() {
-    add "$1" "${2%% --rounds*}" "${QUEEN_BIN%/*}/durability $2 --broker $QUEEN_BIN --seed $SEED | sed '1s/^/reached: /'"
+    add "$1" "${2%% --rounds*}" "${QUEEN_BIN%/*}/durability $2 --broker $QUEEN_BIN --seed \$QUEEN_TEST_SEED | sed '1s/^/reached: /'"
 }
 
 # add_rust VARIANT PREFIX IS_CHOSEN...: a command for each Rust test that a function chooses by `path`, `name` and `reason`. The
@@ -206,7 +202,7 @@ prepare_simulation() {
         *) parts=50 ;;
         esac
         add "$source" "$source" \
-            "cd ${package@Q} && $SHARE_S=\$((QUEEN_TEST_PART_S / $parts)) ${program@Q} --include-ignored --test-threads 2"
+            "cd ${package@Q} && QUEEN_TEST_SHARE_S=\$((QUEEN_TEST_PART_S / $parts)) ${program@Q} --include-ignored --test-threads 2"
     done < <(printf '%s\n' "${programs[@]}" | sed '/log\/tests\/simulation/s/^/0/;t;s/^/1/' | sort | cut -c 2-)
 }
 
@@ -224,7 +220,7 @@ prepare_fuzz() {
         mkdir -p fuzz/{corpus,artifacts}/"$target"
         # To libFuzzer, 0 means a random seed and no limit.
         add "$target" "$target" "ASAN_OPTIONS=detect_odr_violation=0 ${built@Q}/$target fuzz/corpus/$target ${seeds@Q} \
-            -artifact_prefix=fuzz/artifacts/$target/ -rss_limit_mb=4096 -seed=$SEED -max_total_time=\$(($SHARE_S > 1 ? $SHARE_S : 1)) \
+            -artifact_prefix=fuzz/artifacts/$target/ -rss_limit_mb=4096 -seed=\$QUEEN_TEST_SEED -max_total_time=\$((QUEEN_TEST_SHARE_S > 1 ? QUEEN_TEST_SHARE_S : 1)) \
             2>&1 | sed 's/^Done /reached: /'"
     done
 }
@@ -237,13 +233,13 @@ prepare_upgrade() {
         for release in "${RELEASES[@]}"; do
             group="older releases"
             if [[ $release == "${RELEASES[-1]}" ]]; then group="the last release"; fi
-            add_durability "$group on $store" "upgrade --older \$${release#*:} --store $store --rounds \$((1 + $SHARE_S / 120))"
+            add_durability "$group on $store" "upgrade --older \$${release#*:} --store $store --rounds \$((1 + QUEEN_TEST_SHARE_S / 120))"
         done
     done
 }
 
 prepare_runtime() {
-    local store short="env -u $SHARE_S"
+    local store short="env -u QUEEN_TEST_SHARE_S"
     (
         # A directory of its own, so that the default build's programs stay as they are.
         export CARGO_TARGET_DIR="$TARGET/glommio"
@@ -260,7 +256,7 @@ prepare_runtime() {
     add_rust " with 64 shards" "$short QUEEN_DATA_SHARDS=64" is_plain_end_to_end
     for store in sqlite postgres; do
         add "kills with pauses on $store" "kills with pauses on $store" \
-            "QUEEN_TEST_BUDGET=1 ${QUEEN_BIN%/*}/durability kill --store $store --broker $QUEEN_BIN --seed $SEED"
+            "QUEEN_TEST_BUDGET=1 ${QUEEN_BIN%/*}/durability kill --store $store --broker $QUEEN_BIN --seed \$QUEEN_TEST_SEED"
     done
 }
 
@@ -269,8 +265,8 @@ prepare_durable() {
     need_releases
     need_kafka_clients
     add_rust "" "" is_of_part durable
-    for arguments in "kill --store "{sqlite,postgres}" --rounds \$((10 + $SHARE_S / 2))" "terminate --cuts \$((50 + 4 * $SHARE_S))" \
-        "two-brokers --seconds \$((10 + $SHARE_S / 2))" "standby --rounds \$((3 + $SHARE_S / 30))"; do
+    for arguments in "kill --store "{sqlite,postgres}" --rounds \$((10 + QUEEN_TEST_SHARE_S / 2))" "terminate --cuts \$((50 + 4 * QUEEN_TEST_SHARE_S))" \
+        "two-brokers --seconds \$((10 + QUEEN_TEST_SHARE_S / 2))" "standby --rounds \$((3 + QUEEN_TEST_SHARE_S / 30))"; do
         add_durability "${arguments%% \$*}" "$arguments"
     done
 }
@@ -307,7 +303,7 @@ prepare_api() {
     add_rust "" "" is_crowd
     add capacity capacity "perf/capacity --broker ${TARGET@Q}/release/queen --loadgen ${TARGET@Q}/release/loadgen --p99 250ms --duration 3s"
     add answers answers "${PYTHON@Q} -m tests.answers --broker $QUEEN_BIN --queen-engine $QUEEN_ENGINE \
-        --requests \$((200 + 5 * $SHARE_S)) | sed '1s/^/reached: /'"
+        --requests \$((200 + 5 * QUEEN_TEST_SHARE_S)) | sed '1s/^/reached: /'"
     for store in sqlite postgres; do
         add tests/live_client "tests/live_client on $store" "tests/live_client $QUEEN_BIN --store $store --all-forms"
     done

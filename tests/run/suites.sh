@@ -16,10 +16,15 @@ run_tests() {
     need_compilers
     if has_tier rest; then
         if has_tier lints; then need_debian "${LINT_TOOLS[@]}"; else need_debian; fi
-        need_python
-        shorten_path
+        # It mostly waits for downloads.
+        need_python &
+        local installer=$!
     fi
     stage "build" build_tiers
+    if has_tier rest; then
+        wait "$installer"
+        shorten_path
+    fi
 
     say "tests"
     begin_jobs
@@ -64,15 +69,16 @@ rest_jobs() {
     wanted_job docs/ "examples in comments" nice -n 19 cargo test --workspace --locked --doc --no-fail-fast
     # Compiles them once, and not in each worker.
     job "collecting tests/python" nice -n 19 "$PYTHON" -m pytest -qq -p no:cacheprovider --collect-only tests/python
+    if has_tier lints; then job "lints of scripts" nice -n 19 .ci/lint python shell javascript; fi
     wait_for_jobs
 
     # It holds Cargo's lock, which nothing needs from here on.
-    if has_tier lints; then job "lints" nice -n 3 .ci/lint; fi
+    if has_tier lints; then job "lints of Rust" nice -n 3 .ci/lint rust documentation; fi
     local file files=()
     for file in tests/python/test_*.py tests/python/*/test_*.py; do
         if is_wanted "$file"; then files+=("$file"); fi
     done
-    if ((${#files[@]} > 0)); then job "tests/python" python_tests -vv -rfEs -n 4 -m "not full" "${files[@]}"; fi
+    if ((${#files[@]} > 0)); then job "tests/python" python_tests -vv -rfEs -n 5 -m "not full" "${files[@]}"; fi
     rust_jobs rest
     wanted_job tests/durability/ "durable queues on PostgreSQL, killed under load" durability kill --store postgres --rounds 10
     wanted_job tests/durability/ "durable queues with connections that are cut" durability terminate --cuts 50

@@ -374,7 +374,7 @@ fn stopping_two_brokers_shortly_after_each_other_loses_nothing() {
         }
         brokers[1].signal(Signal::TERM);
         // The second broker stops while the first one still hands over its partitions to it.
-        thread::sleep(Duration::from_millis(u64::from(round * 7 % 50)));
+        thread::sleep(Duration::from_millis(round * 7 % 50));
         brokers[2].signal(Signal::TERM);
         for broker in &mut brokers[1..] {
             assert!(broker.wait().success());
