@@ -109,9 +109,7 @@ impl Component {
                 Vec::new()
             }
             Frame::Publication(publication) => {
-                let mut elements = Reader::new(publication.args);
-                let last = (0..elements.array().expect("a list")).map(|_| elements.item().expect("an item")).last();
-                let number = Reader::new(last.expect("the number is the last argument")).unsigned().expect("a number");
+                let number = number_of(publication.args);
                 let id = publication.id.filter(|_| publication.flags.is_acked());
                 let is_repeated = publication.flags.is_once() && !self.once.insert(id.expect("it has an id"));
                 let times = self.arrived.entry((publication.topic.to_owned(), number)).or_default();
@@ -127,4 +125,11 @@ impl Component {
             _ => Vec::new(),
         }
     }
+}
+
+/// The number of a publication, which is the last of its arguments.
+pub fn number_of(args: &[u8]) -> u64 {
+    let mut elements = Reader::new(args);
+    let last = (0..elements.array().expect("a list")).map(|_| elements.item().expect("an item")).last();
+    Reader::new(last.expect("an argument")).unsigned().expect("a number")
 }

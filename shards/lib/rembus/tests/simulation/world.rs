@@ -16,7 +16,7 @@ use queen_rembus::{
 use queen_testing::Random;
 
 use crate::{
-    component::{Component, args},
+    component::{Component, args, number_of},
     rules,
 };
 
@@ -97,6 +97,8 @@ pub struct World {
     published: u64,
     /// Publications that may come more than once.
     repeatable: BTreeSet<u64>,
+    /// Components with the publications that were on their way when they moved. Both of their brokers may deliver those.
+    overtaken: BTreeSet<(u64, u64)>,
     /// Those of all brokers.
     users: Option<Rc<Users>>,
     /// The users with the topics that rules deny them. Links between brokers are anonymous.
@@ -144,6 +146,7 @@ impl World {
             last_link,
             published: 0,
             repeatable: BTreeSet::new(),
+            overtaken: BTreeSet::new(),
             users: None,
             denied: BTreeSet::new(),
         }
@@ -317,6 +320,11 @@ impl World {
             self.close(link, None);
         }
         self.homes[at] = self.random.below(self.brokers.len());
+        for message in self.links.values().flat_map(|link| link.ways.iter().flatten()) {
+            if let Ok(Frame::Publication(publication)) = Frame::read(message) {
+                self.overtaken.insert((at as u64, number_of(publication.args)));
+            }
+        }
     }
 
     /// Ends a link. Its messages are lost. `by` is the end that knows already.
@@ -507,7 +515,9 @@ impl World {
             }
         }
         for component in &self.components {
-            let is_wrong = |(_, number): &&(String, u64)| !self.repeatable.contains(number);
+            let is_wrong = |(_, number): &&(String, u64)| {
+                !self.repeatable.contains(number) && !self.overtaken.contains(&(component.number, *number))
+            };
             let twice = component.arrived.iter().find(|(key, times)| **times > 1 && is_wrong(key));
             assert_eq!(twice, None, "a publication came twice");
         }
