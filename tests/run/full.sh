@@ -121,7 +121,7 @@ run_part() {
         if [[ $1 == timed ]]; then marks="timed or command"; fi
         echo "for $2 s, with QUEEN_TEST_SEED=$QUEEN_TEST_SEED"
         QUEEN_TEST_PART_S=$2 QUEEN_TEST_END_S=$(($(date +%s) + $2)) python_tests -rfEs --timeout $((2 * HANGS_AFTER_S + $2)) \
-            -n "$3" --dist loadgroup --no-loadscope-reorder -m "$marks" tests/python/commands.py "${files[@]}"
+            -n "$3" --dist each -o console_output_style=classic -m "$marks" tests/python/commands.py "${files[@]}"
         ;;
     esac
 }

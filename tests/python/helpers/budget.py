@@ -9,10 +9,13 @@ The runner names the end of the part in QUEEN_TEST_END_S. Without it, all tests 
 """
 
 import collections
+import contextlib
 import dataclasses
+import functools
 import math
 import os
 import time
+from pathlib import Path
 from random import Random
 
 import pytest
@@ -24,7 +27,8 @@ OUT_OF_TIME = "not reached in its time; `--minutes` gives more, and another seed
 # Groups that have run whole and in less time are not listed.
 LISTED_FROM_S = 15
 
-# For each test: the groups from its own on, its place in its group, and the size of that.
+# `groups` counts those from the test's own on, and `tests` those of its group from this one on.
+Place = collections.namedtuple("Place", "group groups tests is_first")
 _places = {}
 _group_end_s = 0
 
@@ -57,49 +61,70 @@ def _group(test):
     return test.nodeid.partition("[" if _sizes(test) else "::")[0]
 
 
-@pytest.hookimpl(wrapper=True)
+@pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items):
     if END_S == math.inf:
-        return (yield)
-    names = {test: _group(test) for test in items}
-    for test, name in names.items():
-        test.add_marker(pytest.mark.xdist_group(name))
-    result = yield
+        return
     groups = collections.defaultdict(list)
     for test in items:
-        groups[names[test]].append(test)
+        groups[_group(test)].append(test)
     # Commands stay in the order in which the runner has named them.
     ordered = sorted(groups.values(), key=lambda tests: 0 if tests[0].get_closest_marker("command") else len(tests))
     items.clear()
     for number, tests in enumerate(ordered):
         # Neighbours share fixtures, so they stay together.
         first = Random(SEED).randrange(len(tests))
-        for place, test in enumerate(tests[first:] + tests[:first]):
-            _places[test] = len(ordered) - number, place, len(tests)
+        for before, test in enumerate(tests[first:] + tests[:first]):
+            _places[test] = Place(_group(test), len(ordered) - number, len(tests) - before, before == 0)
             items.append(test)
-    return result
+
+
+@functools.cache
+def _claim(group_number):
+    """Every worker has all tests, and takes a group when it is free. xdist would hand it out behind a long test."""
+    with contextlib.suppress(FileExistsError):
+        Path(f"{os.environ['QUEEN_TEST_COMMANDS']}.{group_number}").touch(exist_ok=False)
+        return True
+    return False
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_protocol(item, nextitem):
+    if place := _places.get(item):
+        if not _claim(place.groups):
+            return True
+        if place.tests == 1 and nextitem:
+            # Another worker may take the next test, so no fixture is kept for it.
+            return item.config.hook.pytest_runtest_protocol(item=item, nextitem=None)
+    return None
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item):
     global _group_end_s
-    if item in _places:
-        (groups, place, count), now_s = _places[item], time.time()
-        if place == 0:
-            _group_end_s = now_s + max(END_S - now_s, 0) * min(WORKERS / groups, 1)
+    if place := _places.get(item):
+        now_s = time.time()
+        if place.is_first:
+            _group_end_s = now_s + max(END_S - now_s, 0) * min(WORKERS / place.groups, 1)
         elif now_s >= _group_end_s:
             pytest.skip(OUT_OF_TIME)
-        os.environ["QUEEN_TEST_SHARE_S"] = str(int((_group_end_s - now_s) / (count - place)))
+        os.environ["QUEEN_TEST_SHARE_S"] = str(int((_group_end_s - now_s) / place.tests))
     for name, size in _sizes(item).items():
         item.callspec.params[name] = size.value()
         item.user_properties.append((name, size.value()))
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item):
+    report = yield
+    report.group = _places[item].group if item in _places else item.nodeid.partition("::")[0]
+    return report
+
+
 def pytest_terminal_summary(terminalreporter):
     times_s, tests, missed = collections.Counter(), collections.Counter(), collections.Counter()
     for report in (report for reports in terminalreporter.stats.values() for report in reports):
-        if isinstance(report, pytest.TestReport):
-            group = report.nodeid.partition("::")[0] if END_S == math.inf else report.nodeid.rpartition("@")[2]
+        if group := getattr(report, "group", None):
             times_s[group] += report.duration
             tests[group] += report.when == "setup"
             missed[group] += report.skipped and OUT_OF_TIME in str(report.longrepr)
