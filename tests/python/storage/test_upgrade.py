@@ -360,7 +360,8 @@ def test_the_sla_check_says_what_it_lacks_beside_a_release_without_cluster_views
 @releases("BEFORE_LEASES", "LAST_RELEASE")
 def test_a_release_writes_the_same_partition(older, start_node, database):
     nodes = start_mesh(start_node, database, [older, None, None])
-    assert all(compete_with_pushes(nodes, 6000))
+    # A push to 0.3 can lose every race until the others have finished, which has to be before it times out.
+    assert all(compete_with_pushes(nodes, 1500))
     assert nodes[1].metric("queen_store_moved_appends_total")
 
 
