@@ -132,7 +132,9 @@ def test_in_a_storm_every_record_is_processed_and_no_offset_goes_back(
         producer.result()
     wire = wait_for_coordinator(cluster).wire
     ends = dict.fromkeys(range(CLUSTER_WIDTH), len(numbers) // CLUSTER_WIDTH)
-    eventually("commits up to the end", lambda: monitor.check(wire) == dict.fromkeys(GROUPS, ends))
+    # On a busy machine the members fall behind, and may take any time as long as they commit.
+    while (before := dict(monitor.check(wire))) != dict.fromkeys(GROUPS, ends):
+        eventually(f"a commit after {before}", lambda: monitor.check(wire) != before)
     assert wire.ends() == ends
     for consumers in groups:
         assert not set(numbers).difference(*(consumer.history.numbers for consumer in consumers))

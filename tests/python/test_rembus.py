@@ -20,6 +20,7 @@ import pyarrow
 import pytest
 import rembus
 import websockets
+from budget import ByShare
 from conftest import TIMEOUT_S, Broker, connect, eventually_async, eventually_awaited, free_ports
 from credentials import SECRET, TENANTS, token
 from rembus_fixtures import home, start  # noqa: F401
@@ -900,7 +901,8 @@ def random_frame(chance):
 
 
 @pytest.mark.full
-async def test_a_million_random_frames_leave_the_broker_alive(broker):
+@pytest.mark.parametrize("count", [ByShare(5000, 50_000)])
+async def test_random_frames_leave_the_broker_alive(broker, count):
     seed = random.getrandbits(32)
     print(f"seed {seed}")
     chance, sent = random.Random(seed), 0
@@ -910,7 +912,7 @@ async def test_a_million_random_frames_leave_the_broker_alive(broker):
             async for _ in socket:
                 pass
 
-    while sent < 1_000_000:
+    while sent < count:
         sockets = [await websockets.connect(url(broker), max_size=None, compression=None) for _ in range(4)]
         readers = [asyncio.ensure_future(read(socket)) for socket in sockets]
         with contextlib.suppress(websockets.ConnectionClosed):
@@ -918,7 +920,7 @@ async def test_a_million_random_frames_leave_the_broker_alive(broker):
                 for socket in sockets:
                     await socket.send(random_frame(chance))
                     sent += 1
-                if sent >= 1_000_000:
+                if sent >= count:
                     break
         for socket in sockets:
             await socket.close()

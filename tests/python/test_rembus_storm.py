@@ -110,7 +110,7 @@ async def test_calls_and_publications_arrive_in_a_storm(tmp_path, faults):
 
     async def disturb():
         """Stops, kills or pauses one broker after the other."""
-        for fault in chance.sample(["stop", "kill", "pause"] * (faults // 3), faults):
+        for fault in chance.sample(["stop", "kill", "pause"] * ((faults + 2) // 3), faults):
             calls_before = calls
             name = chance.choice(list(ABOVE))
             broker = mesh.brokers[name]

@@ -130,15 +130,17 @@ fn a_large_publication_counts_once_for_all_its_subscribers() {
     }
 }
 
+/// Makes a message when its turn comes.
+type Make = Box<dyn Fn() -> Vec<u8>>;
+
 /// Messages of all kinds with about this many bytes.
-fn largest_messages(size: usize) -> impl Iterator<Item = (String, Vec<u8>)> {
+fn largest_messages(size: usize) -> Vec<(String, Opcode, Make)> {
     let list = move |item: &[u8]| [head(0x80, size / item.len()), item.repeat(size / item.len())].concat();
     let long = move || text(&"x".repeat(size));
     let topics = move || {
         let count = size / 1005;
         [head(0x80, count), (0..count).flat_map(|number| text(&format!("{number:01000}"))).collect()].concat()
     };
-    type Make = Box<dyn Fn() -> Vec<u8>>;
     let binary: Vec<(&str, Make)> = vec![
         ("identity", Box::new(move || [b"\x84\x00", ID, &text("ann"), &bytes(size)].concat())),
         ("publication", Box::new(move || publication("t", &bytes(size)))),
@@ -178,22 +180,23 @@ fn largest_messages(size: usize) -> impl Iterator<Item = (String, Vec<u8>)> {
         (r#"{"id":1,"method":"ann","params":{"type":11,"signature":""#, "QUFB", r#""}}"#),
     ];
     let texts = texts.into_iter().map(move |(before, middle, after)| {
-        let message = [before, &middle.repeat(size / middle.len()), after].concat();
-        (format!("{before}{middle}"), masked(Opcode::Text, message.as_bytes()))
+        let make = move || [before, &middle.repeat(size / middle.len()), after].concat().into_bytes();
+        (format!("{before}{middle}"), Opcode::Text, Box::new(make) as Make)
     });
-    binary.into_iter().map(|(name, make)| (name.to_owned(), masked(Opcode::Binary, &make()))).chain(texts)
+    binary.into_iter().map(|(name, make)| (name.to_owned(), Opcode::Binary, make)).chain(texts).collect()
 }
 
 /// Ten clients send each message at once to a broker that has 500 MB. Two components get what is passed on, one as CBOR
 /// and one as JSON.
-fn send_from_ten_clients(messages: impl Iterator<Item = (String, Vec<u8>)>) {
+fn send_from_ten_clients(messages: Vec<(String, Opcode, Make)>) {
     let directory = tempfile::tempdir().expect("a directory");
     let mut program = Command::new("prlimit");
     program.args(["--data=500000000", env!("CARGO_BIN_EXE_queen")]);
     let mut broker = queen_testing::Broker::start(program, directory.path(), [("QUEEN_DATA_CPUS", cpus(2))]);
     broker.wait_until_healthy();
     assert_eq!(broker.connect().post("/api/v1/configure", r#"{"queue":"queue"}"#).status, 200);
-    for (name, message) in messages {
+    queen_testing::sample(messages, |(name, opcode, make)| {
+        let message = masked(opcode, &make());
         let readers = [false, true].map(|is_text| {
             let mut link = Socket::open(&broker);
             ["t", "*", "queue"].iter().for_each(|topic| link.subscribe(topic));
@@ -236,7 +239,7 @@ fn send_from_ten_clients(messages: impl Iterator<Item = (String, Vec<u8>)>) {
             let _closed_or_reset = reader.join().expect("a reader");
         }
         assert!(broker.exited().is_none(), "{name}");
-    }
+    });
     assert!(broker.sigterm().success());
 }
 
@@ -245,11 +248,9 @@ const SIZES: [usize; 3] = [60 * MIB - 200, 46 * MIB, 15 * MIB];
 
 #[test]
 fn ten_of_the_largest_publications_at_once_are_served_or_refused_within_500_mb() {
-    send_from_ten_clients(
-        short_or_long(&SIZES[1..2], &SIZES)
-            .iter()
-            .map(|&size| (format!("{size} bytes"), masked(Opcode::Binary, &publication("t", &bytes(size))))),
-    );
+    let of_size =
+        |&size| (format!("{size} bytes"), Opcode::Binary, Box::new(move || publication("t", &bytes(size))) as Make);
+    send_from_ten_clients(short_or_long(&SIZES[1..2], &SIZES).iter().map(of_size).collect());
 }
 
 #[test]

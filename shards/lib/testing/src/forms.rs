@@ -30,9 +30,12 @@ pub fn rounds(short: u64) -> impl Iterator<Item = u64> {
     (0..).take_while(move |&round| round < short || Instant::now() < end)
 }
 
-/// The cases of a list that takes too long as a whole: from a place that the seed of the run picks, until the test's
-/// [`share`] is spent. Says how many these were.
+/// Checks the cases of a list: all in the short form. The long form begins at a place that the seed of the run picks,
+/// goes on until the test's [`share`] is spent, and says how far it came.
 pub fn sample<T>(mut cases: Vec<T>, mut check: impl FnMut(T)) {
+    if setting(SHARE).is_none() {
+        return cases.into_iter().for_each(check);
+    }
     let (count, first) = (cases.len(), Random::new(run_seed()).below(cases.len()));
     cases.rotate_left(first);
     let checked = cases.into_iter().zip(rounds(1)).map(|(case, _)| check(case)).count();
