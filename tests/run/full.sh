@@ -66,11 +66,13 @@ run_full() {
     for part in "${parts[@]}"; do check "build: $part" prepare "$part"; done
 
     # A part that ends early or late changes the time of those after it.
-    local built_s=$SECONDS end_s=$((SECONDS + 60 * ${minutes:-$weights})) time_s
+    local built_s=$SECONDS end_s=$((SECONDS + 60 * ${minutes:-$weights})) time_s part_began_s
     for part in "${parts[@]}"; do
         time_s=$(((end_s > SECONDS ? end_s - SECONDS : 0) * weight_of[$part] / weights))
-        weights=$((weights - weight_of[$part]))
+        weights=$((weights - weight_of[$part])) part_began_s=$SECONDS
         [[ ! -f $commands/$part ]] || check "$part" run_part "$part" "$time_s" "${workers_of[$part]}"
+        # These run whole, and not on the time of the others.
+        if [[ $part == @(kernels|package) ]]; then end_s=$((end_s + SECONDS - part_began_s - time_s)); fi
     done
     say "built in $((built_s - began_s)) s, tested in $((SECONDS - built_s)) s, with QUEEN_TEST_SEED=$QUEEN_TEST_SEED"
     verdict
@@ -90,6 +92,8 @@ set_up_full() {
 
     commands=$(mktemp -d -t queen-test-full.XXXXXX)
     trap 'rm -rf "$commands"' EXIT
+    # pytest catches it, and the next part would begin.
+    trap 'exit 130' INT
     # Each Rust test is a process of its own here, and many start PostgreSQL, which may run as another user.
     chmod 755 "$commands"
     export QUEEN_TEST_POSTGRES_TEMPLATE="$commands/template"
@@ -159,20 +163,22 @@ add_durability() {
 # add_rust VARIANT PREFIX IS_CHOSEN...: a command for each Rust test that a function chooses by `path`, `name` and `reason`. The
 # tests of a module are a group. An end-to-end test that has no short form is a group of its own, after the others.
 add_rust() {
-    local entry source package program name reason path command slow=()
+    local entry source package program name reason path line="" slow=()
     for entry in "${programs[@]}"; do
         IFS=$'\t' read -r source package program _ <<<"$entry"
+        list_tests "$program" >/dev/null
         while read -r name reason; do
             path="$source/${name//:://}" path="${path%/*}/"
             "${@:3}" || continue
-            printf -v command 'cd %q && %s %q --include-ignored --exact %q' "$package" "$2" "$program" "$name"
+            printf -v line 'cd %q && %s %q --include-ignored --exact %q' "$package" "$2" "$program" "$name"
             if [[ $source == tests/broker && $reason == slow:* ]]; then
-                slow+=("$name" "$name" "$command")
+                slow+=("$name" "$name" "$line")
             else
-                add "$path$1" "$name$1" "$command"
+                add "$path$1" "$name$1" "$line"
             fi
         done < <(list_with_reasons "$program")
     done
+    [[ -n $line ]] || fail "${*:3} has chosen no Rust test"
     ((${#slow[@]} == 0)) || add "${slow[@]}"
 }
 
@@ -192,10 +198,11 @@ is_timed() { [[ $path =~ ^tests/broker/(neighbours|parked|database/standby)/ ]];
 
 # Each program runs whole, two tests at a time. A loop over seeds gets a fixed part of the time, so that all fit into it.
 prepare_simulation() {
-    local entry source package program part parts
+    local source package program part parts tests
     while IFS=$'\t' read -r source package program _; do
         find_part "$source/"
-        [[ $part == simulation && -n $(list_tests "$program") ]] || continue
+        tests=$(list_tests "$program")
+        [[ $part == simulation && -n $tests ]] || continue
         case $source in
         */cluster/tests/simulation | */store/tests/simulation) parts=5 ;;
         */log/tests/simulation) parts=20 ;;
@@ -207,7 +214,7 @@ prepare_simulation() {
 }
 
 prepare_fuzz() {
-    local target seeds="$TARGET/fuzz-seeds" built
+    local target targets seeds="$TARGET/fuzz-seeds" built
     export PATH="$TARGET/tools/bin:$PATH"
     command -v cargo-fuzz >/dev/null || cargo install cargo-fuzz --locked --debug --root "$TARGET/tools"
     # libFuzzer's instrumentation is a nightly flag of the same compiler; with LTO it does not link.
@@ -216,7 +223,8 @@ prepare_fuzz() {
     mkdir -p "$seeds"
     QUEEN_FUZZ_SEEDS=$seeds cargo test --quiet --workspace --profile quick --test bounded
     add_rust "" "" is_of_part fuzz
-    for target in $(cargo fuzz list); do
+    targets=$(cargo fuzz list)
+    for target in $targets; do
         mkdir -p fuzz/{corpus,artifacts}/"$target"
         # To libFuzzer, 0 means a random seed and no limit.
         add "$target" "$target" "ASAN_OPTIONS=detect_odr_violation=0 ${built@Q}/$target fuzz/corpus/$target ${seeds@Q} \
@@ -295,18 +303,17 @@ prepare_api() {
     need_browser
     need_engine
     "$PYTHON" -m pip install --quiet --disable-pip-version-check "schemathesis==4.*"
+    # It needs prompt answers, so it comes before the heavy tests.
+    for store in sqlite postgres; do
+        add tests/live_client "tests/live_client on $store" "tests/live_client $QUEEN_BIN --store $store --all-forms"
+    done
     add_rust "" "" is_of_part api
     # A faster broker has more requests in memory at once.
     programs=()
     build_rust basic test --no-run --release --test broker
-    cargo build --workspace --locked --release --bins --test broker
     add_rust "" "" is_crowd
-    add capacity capacity "perf/capacity --broker ${TARGET@Q}/release/queen --loadgen ${TARGET@Q}/release/loadgen --p99 250ms --duration 3s"
-    add answers answers "${PYTHON@Q} -m tests.answers --broker $QUEEN_BIN --queen-engine $QUEEN_ENGINE \
+    add answers answers "${PYTHON@Q} -m tests.answers --broker $QUEEN_BIN --queen-engine $QUEEN_ENGINE --seed \$QUEEN_TEST_SEED \
         --requests \$((200 + 5 * QUEEN_TEST_SHARE_S)) | sed '1s/^/reached: /'"
-    for store in sqlite postgres; do
-        add tests/live_client "tests/live_client on $store" "tests/live_client $QUEEN_BIN --store $store --all-forms"
-    done
 }
 
 prepare_kafka() {
@@ -316,11 +323,13 @@ prepare_kafka() {
 }
 
 prepare_timed() {
-    need_packages xfsprogs
+    need_packages redis-server xfsprogs
     need_browser
     need_kafka_clients
     need_rembus_broker
     need_seaweedfs
+    cargo build --workspace --locked --release --bins --test broker
+    add capacity capacity "perf/capacity --broker ${TARGET@Q}/release/queen --loadgen ${TARGET@Q}/release/loadgen --p99 250ms --duration 3s"
     add_rust "" QUEEN_TEST_TIMED=1 is_timed
 }
 

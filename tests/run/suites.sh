@@ -19,6 +19,8 @@ run_tests() {
         # It mostly waits for downloads.
         need_python &
         local installer=$!
+        # Also after a failed build, or the next run would meet a half-made environment.
+        trap wait EXIT
     fi
     stage "build" build_tiers
     if has_tier rest; then
@@ -68,7 +70,7 @@ rest_jobs() {
     rust_jobs crates nice -n 19
     wanted_job docs/ "examples in comments" nice -n 19 cargo test --workspace --locked --doc --no-fail-fast
     # Compiles them once, and not in each worker.
-    job "collecting tests/python" nice -n 19 "$PYTHON" -m pytest -qq -p no:cacheprovider --collect-only tests/python
+    ((${#wanted_subjects[@]} > 0)) || job "collecting tests/python" nice -n 19 "$PYTHON" -m pytest -qq -p no:cacheprovider --collect-only tests/python
     if has_tier lints; then job "lints of scripts" nice -n 19 .ci/lint python shell javascript; fi
     wait_for_jobs
 
@@ -78,7 +80,7 @@ rest_jobs() {
     for file in tests/python/test_*.py tests/python/*/test_*.py; do
         if is_wanted "$file"; then files+=("$file"); fi
     done
-    if ((${#files[@]} > 0)); then job "tests/python" python_tests -vv -rfEs -n 5 -m "not full" "${files[@]}"; fi
+    if ((${#files[@]} > 0)); then job "tests/python" python_tests -vv -rfEs -n 4 -m "not full" "${files[@]}"; fi
     rust_jobs rest
     wanted_job tests/durability/ "durable queues on PostgreSQL, killed under load" durability kill --store postgres --rounds 10
     wanted_job tests/durability/ "durable queues with connections that are cut" durability terminate --cuts 50

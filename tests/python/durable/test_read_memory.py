@@ -1,6 +1,6 @@
 """What the broker and the command read takes memory by their limits, not by the number of clients or rows.
 
-tests/broker/memory/crowd does the same for every route, in `./test --full crowd`.
+tests/broker/memory/crowd does the same for every route, in `./test --full api`.
 """
 
 import base64

@@ -1,6 +1,6 @@
 """Fits the long tests into the time of a part of `./test --full`, and says where the time of a run has gone.
 
-Tests run in groups: those of a file, of a function whose size is `ByShare`, or of a group of commands. A group gets an even
+Tests run in groups: those of a file, of a function that has a `ByShare` or the mark `each_runs`, or of a group of commands. A group gets an even
 part of the time that is left when it starts. It begins at a test that the seed of the run picks, runs at least that one, and
 goes on while it has time. Each test's share is an even part of what is left of that. Large groups come last, so they get the
 time that the others did not need.
@@ -20,7 +20,8 @@ from random import Random
 
 import pytest
 
-END_S = float(os.getenv("QUEEN_TEST_END_S", "inf"))
+# A worker keeps it from a pytest that one of its tests starts.
+END_S = float((os.environ.pop if "PYTEST_XDIST_WORKER" in os.environ else os.getenv)("QUEEN_TEST_END_S", "inf"))
 SEED = int(os.getenv("QUEEN_TEST_SEED", "0"))
 WORKERS = int(os.getenv("PYTEST_XDIST_WORKER_COUNT", "1"))
 OUT_OF_TIME = "not reached in its time; `--minutes` gives more, and another seed picks others"
@@ -31,6 +32,8 @@ LISTED_FROM_S = 15
 Place = collections.namedtuple("Place", "group groups tests is_first")
 _places = {}
 _group_end_s = 0
+# The groups in which a test has run, and not skipped itself.
+_touched = set()
 
 
 def share_s():
@@ -58,7 +61,7 @@ def _sizes(test):
 def _group(test):
     if mark := test.get_closest_marker("command"):
         return mark.args[0]
-    return test.nodeid.partition("[" if _sizes(test) else "::")[0]
+    return test.nodeid.partition("[" if _sizes(test) or test.get_closest_marker("each_runs") else "::")[0]
 
 
 @pytest.hookimpl(trylast=True)
@@ -106,9 +109,9 @@ def pytest_runtest_setup(item):
         now_s = time.time()
         if place.is_first:
             _group_end_s = now_s + max(END_S - now_s, 0) * min(WORKERS / place.groups, 1)
-        elif now_s >= _group_end_s:
+        elif now_s >= _group_end_s and place.group in _touched:
             pytest.skip(OUT_OF_TIME)
-        os.environ["QUEEN_TEST_SHARE_S"] = str(int((_group_end_s - now_s) / place.tests))
+        os.environ["QUEEN_TEST_SHARE_S"] = str(int(max(_group_end_s - now_s, 0) / place.tests))
     for name, size in _sizes(item).items():
         item.callspec.params[name] = size.value()
         item.user_properties.append((name, size.value()))
@@ -118,6 +121,8 @@ def pytest_runtest_setup(item):
 def pytest_runtest_makereport(item):
     report = yield
     report.group = _places[item].group if item in _places else item.nodeid.partition("::")[0]
+    if report.when == "call" and not report.skipped or report.failed:
+        _touched.add(report.group)
     return report
 
 

@@ -33,7 +33,7 @@ from users import OPERATOR_KEY, USERS, Caller, Operator
 
 from perf.lib.place import ROOT
 
-pytestmark = pytest.mark.full
+pytestmark = [pytest.mark.full, pytest.mark.each_runs]
 
 MOVED, APART = noise(3, seed=1), noise(3, seed=2)
 HOUR_S = 3600
