@@ -25,7 +25,8 @@ def test(command, tmp_path, record_property):
                 os.killpg(process.pid, signal.SIGKILL)
             log.seek(0)
             output = log.read()
-            print(f"QUEEN_TEST_SHARE_S={os.environ['QUEEN_TEST_SHARE_S']}; {command}\n{output[-20_000:]}")
+            shown = output if len(output) < 40_000 else f"{output[:20_000]}\n[...]\n{output[-20_000:]}"
+            print(f"QUEEN_TEST_SHARE_S={os.environ['QUEEN_TEST_SHARE_S']}; {command}\n{shown}")
     if status != 0 or "test result: ok. 0 passed" in output:
         pytest.fail(f"exit status {status}" if status else "no test has run", pytrace=False)
     for kind, text in re.findall(r"^(reached|left out): (.*)", output, re.MULTILINE):

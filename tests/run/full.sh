@@ -251,10 +251,10 @@ prepare_runtime() {
     (
         # A directory of its own, so that the default build's programs stay as they are.
         export CARGO_TARGET_DIR="$TARGET/glommio"
-        cargo clippy -p queen-runtime --all-targets --features glommio -- -D warnings
-        cargo test -p queen-runtime --features glommio --lib --test rt
+        cargo clippy -p queen-runtime --all-targets --features glommio --profile quick -- -D warnings
+        cargo test -p queen-runtime --features glommio --profile quick --lib --test rt
         programs=()
-        build_rust basic test --no-run --features glommio --test broker --test backends
+        build_rust basic test --no-run --features glommio --profile quick --test broker --test backends
         printf 'left out on glommio: %s\n' "${NOT_ON_GLOMMIO[@]}"
         # Each test is a group, so that all run.
         add_rust " on glommio" "$short" is_on_glommio 3>&1 | awk -F '\t' -v OFS='\t' '{ $1 = $2 } 1' >&3
