@@ -159,21 +159,18 @@ def broker(tmp_path):
         yield broker
 
 
-@functools.cache
-def _template():
-    return _at_exit.enter_context(server_directory()) / "template"
-
-
-def private_server():
+def private_server(below=None):
     """Starts a PostgreSQL server, and gives the URL of its database `postgres`."""
-    return secured_server(_template())
+    if "QUEEN_TEST_POSTGRES_TEMPLATE" not in os.environ:
+        os.environ["QUEEN_TEST_POSTGRES_TEMPLATE"] = str(_at_exit.enter_context(server_directory()) / "template")
+    return secured_server(below)
 
 
 @functools.cache
 def _shared_server():
     """In memory if there is room, because creating and dropping databases on a disk takes as long as many tests."""
     has_room = os.path.isdir("/dev/shm") and shutil.disk_usage("/dev/shm").free > 8 << 30
-    return _at_exit.enter_context(secured_server(_template(), "/dev/shm" if has_room else None))
+    return _at_exit.enter_context(private_server("/dev/shm" if has_room else None))
 
 
 def assert_private(url):

@@ -155,19 +155,19 @@ add() {
     printf '%s\t%s\t%s\n' "$@" >&3
 }
 
-# add_durability GROUP ARGUMENTS
+# add_durability GROUP ARGUMENTS [SETTING]
 add_durability() {
-    add "$1" "${2%% --rounds*}" "${QUEEN_BIN%/*}/durability $2 --broker $QUEEN_BIN --seed \$QUEEN_TEST_SEED | sed '1s/^/reached: /'"
+    add "$1" "${3:+$3 }${2%% --rounds*}" "${3-} ${QUEEN_BIN%/*}/durability $2 --broker $QUEEN_BIN --seed \$QUEEN_TEST_SEED | sed '1s/^/reached: /'"
 }
 
 # add_rust VARIANT PREFIX IS_CHOSEN...: a command for each Rust test that a function chooses by `path`, `name` and `reason`. The
 # tests of a module are a group. An end-to-end test that has no short form is a group of its own, after the others.
 add_rust() {
-    local entry source package program name reason path line="" slow=()
+    local entry source package program tests name reason path line="" slow=()
     for entry in "${programs[@]}"; do
         IFS=$'\t' read -r source package program _ <<<"$entry"
-        list_tests "$program" >/dev/null
-        while read -r name reason; do
+        tests=$(list_with_reasons "$program")
+        while read -r name reason && [[ -n $name ]]; do
             path="$source/${name//:://}" path="${path%/*}/"
             "${@:3}" || continue
             printf -v line 'cd %q && %s %q --include-ignored --exact %q' "$package" "$2" "$program" "$name"
@@ -176,7 +176,7 @@ add_rust() {
             else
                 add "$path$1" "$name$1" "$line"
             fi
-        done < <(list_with_reasons "$program")
+        done <<<"$tests"
     done
     [[ -n $line ]] || fail "${*:3} has chosen no Rust test"
     ((${#slow[@]} == 0)) || add "${slow[@]}"
@@ -198,11 +198,13 @@ is_timed() { [[ $path =~ ^tests/broker/(neighbours|parked|database/standby)/ ]];
 
 # Each program runs whole, two tests at a time. A loop over seeds gets a fixed part of the time, so that all fit into it.
 prepare_simulation() {
-    local source package program part parts tests
+    local source package program part parts tests all longest=/log/tests/simulation
+    all=$(printf '%s\n' "${programs[@]}")
     while IFS=$'\t' read -r source package program _; do
         find_part "$source/"
+        [[ $part == simulation ]] || continue
         tests=$(list_tests "$program")
-        [[ $part == simulation && -n $tests ]] || continue
+        [[ -n $tests ]] || continue
         case $source in
         */cluster/tests/simulation | */store/tests/simulation) parts=5 ;;
         */log/tests/simulation) parts=20 ;;
@@ -210,7 +212,7 @@ prepare_simulation() {
         esac
         add "$source" "$source" \
             "cd ${package@Q} && QUEEN_TEST_SHARE_S=\$((QUEEN_TEST_PART_S / $parts)) ${program@Q} --include-ignored --test-threads 2"
-    done < <(printf '%s\n' "${programs[@]}" | sed '/log\/tests\/simulation/s/^/0/;t;s/^/1/' | sort | cut -c 2-)
+    done < <(grep "$longest" <<<"$all" && grep -v "$longest" <<<"$all" | sort)
 }
 
 prepare_fuzz() {
@@ -262,10 +264,7 @@ prepare_runtime() {
     )
     add_rust " with pauses" "$short QUEEN_TEST_BUDGET=1" is_plain_end_to_end
     add_rust " with 64 shards" "$short QUEEN_DATA_SHARDS=64" is_plain_end_to_end
-    for store in sqlite postgres; do
-        add "kills with pauses on $store" "kills with pauses on $store" \
-            "QUEEN_TEST_BUDGET=1 ${QUEEN_BIN%/*}/durability kill --store $store --broker $QUEEN_BIN --seed \$QUEEN_TEST_SEED"
-    done
+    for store in sqlite postgres; do add_durability "kills with pauses on $store" "kill --store $store" QUEEN_TEST_BUDGET=1; done
 }
 
 prepare_durable() {

@@ -33,9 +33,10 @@ list_tests() {
 
 # list_with_reasons PROGRAM: a line for each test, with its name and, if it is ignored, the reason. Only a run prints those.
 list_with_reasons() {
-    local names
+    local all names
+    all=$(list_tests "$1") || fail "$1 cannot list its tests"
     mapfile -t names < <(list_tests "$1" --ignored)
-    list_tests "$1" | grep -vFx -f <(printf '%s\n' "${names[@]}") || true
+    grep -vFx -f <(printf '%s\n' "" "${names[@]}") <<<"$all" || true
     ((${#names[@]} == 0)) || "$1" --exact "${names[@]}" |
         sed -En 's/ignored$/ignored, without a reason/; s/^test ([^ ]*) .*\.\.\. ignored, /\1 /p'
 }
@@ -45,10 +46,9 @@ rust_jobs() {
     local tier=$1 entry source package program program_tier
     for entry in "${programs[@]}"; do
         IFS=$'\t' read -r source package program program_tier <<<"$entry"
-        local name reason its_tier chosen=() flags=()
-        # A program that cannot list its tests ends the run.
-        list_tests "$program" >/dev/null
-        while read -r name reason; do
+        local tests name reason its_tier chosen=() flags=()
+        tests=$(list_with_reasons "$program")
+        while read -r name reason && [[ -n $name ]]; do
             case $reason in
             *"./test --all") its_tier=rest ;;
             "") its_tier=$program_tier ;;
@@ -62,7 +62,7 @@ rust_jobs() {
             elif [[ -n $reason && $tier == "${tiers[0]}" ]] && ! has_tier "$its_tier"; then
                 ignored_counts[$reason]=$((${ignored_counts[$reason]-0} + 1))
             fi
-        done < <(list_with_reasons "$program")
+        done <<<"$tests"
         ((${#chosen[@]} > 0)) || continue
         if [[ $tier == rest ]]; then flags=(--include-ignored); fi
         job "$source${flags:+ (--all)}" "${@:2}" env -C "$package" "$program" "${flags[@]}" --test-threads 4 --exact "${chosen[@]}"

@@ -59,15 +59,12 @@ def server_directory(parent: str | None = None) -> Iterator[pathlib.Path]:
 
 
 @contextlib.contextmanager
-def secured_server(template: pathlib.Path | None = None, below: str | None = None) -> Iterator[str]:
-    """The URL of a server for tests, with a password and TLS. Its port stays reserved over restarts.
-
-    It is a copy of the directory `template`, which the first call fills. That is cheaper than initdb.
-    """
+def secured_server(below: str | None = None) -> Iterator[str]:
+    """The URL of a server for tests, with a password and TLS. Its port stays reserved over restarts."""
     with server_directory(below) as parent, contextlib.ExitStack() as running:
         directory, port = parent / "server", free_port(running)
         running.callback(subprocess.check_call, [SCRIPT, "stop", directory])
-        yield subprocess.check_output([SCRIPT, "start", directory, str(port), template or ""], text=True).strip()
+        yield subprocess.check_output([SCRIPT, "start", directory, str(port)], text=True).strip()
 
 
 class Postgres:

@@ -1,9 +1,9 @@
 """Fits the long tests into the time of a part of `./test --full`, and says where the time of a run has gone.
 
-Tests run in groups: those of a file, of a function that has a `ByShare` or the mark `each_runs`, or of a group of commands. A group gets an even
-part of the time that is left when it starts. It begins at a test that the seed of the run picks, runs at least that one, and
-goes on while it has time. Each test's share is an even part of what is left of that. Large groups come last, so they get the
-time that the others did not need.
+Tests run in groups: those of a file, of a function that has a `ByShare` or the mark `each_runs`, or of a group of commands. A
+group gets an even part of the time that is left when it starts. It begins at a test that the seed of the run picks, runs at
+least that one, and goes on while it has time. Each test's share is an even part of what is left of that. Large groups come
+last, so they get the time that the others did not need.
 
 The runner names the end of the part in QUEEN_TEST_END_S. Without it, all tests run.
 """
