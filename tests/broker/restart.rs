@@ -177,17 +177,21 @@ fn a_stop_finishes_requests_in_flight() {
 #[test]
 fn a_stop_disconnects_a_client_that_never_pauses() {
     let mut broker = Broker::start(&[LONG_GRACE]);
-    let address = broker.address();
-    let served = AtomicU64::new(0);
+    let served = &AtomicU64::new(0);
     std::thread::scope(|scope| {
         for _ in 0..4 {
-            scope.spawn(|| {
-                let mut client = Connection::open(address);
+            // A connection that is accepted only during the stop would get 503.
+            let (mut client, mut used) = (broker.connect(), Instant::now());
+            assert_eq!(client.get("/livez").status, 200);
+            scope.spawn(move || {
                 let push = json!({ "queue": "busy", "messages": [{ "payload": 1 }] }).to_string();
                 let push = request("POST", "/api/v1/ephemeral/push", &[], push.as_bytes());
                 while client.try_send(&push).is_ok() {
+                    let last_used = std::mem::replace(&mut used, Instant::now());
                     // Every response that starts is complete.
                     match client.try_response() {
+                        // So would one that the machine has made to pause.
+                        Ok(response) if response.status == 503 && last_used.elapsed() > JUST_USED => return,
                         Ok(response) => {
                             assert!(matches!(response.status, 201 | 429), "{response:?}");
                             served.fetch_add(1, Ordering::Relaxed);
