@@ -452,6 +452,23 @@ tests:
           - labels: 'ALERTS{alertname="QueenStoreAway", alertstate="firing", severity="critical", job="queen", instance="a"}'
             value: 1
 
+  - name: QueenNotReplicated ignores a database that never had a standby
+    interval: 1m
+    input_series:
+      - series: 'queen_store_replicated{job="queen", instance="a"}'
+        values: 1 1 0x10
+      - series: 'queen_store_replicated{job="queen", instance="b"}'
+        values: 0x12
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenNotReplicated", alertstate="firing"}
+        eval_time: 1m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenNotReplicated", alertstate="firing"}
+        eval_time: 4m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenNotReplicated", alertstate="firing", severity="critical", job="queen", instance="a"}'
+            value: 1
+
   - name: QueenStoreErrors ignores old errors, and a restart
     interval: 1m
     input_series:

@@ -178,6 +178,14 @@ groups:
           description: >-
             Repair the database or the way to it; the broker's log has the error. Do not restart the broker: it goes on by
             itself, and a restart loses ephemeral messages.
+      - alert: QueenNotReplicated
+        # A database that has had no synchronous standby for a week is meant to have none.
+        expr: queen_store_replicated == 0 and max_over_time(queen_store_replicated[7d]) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The commits of {{ $labels.instance }} are no longer replicated, so a failover can lose them"
+          description: >-
+            Bring the standby back. With Patroni, set synchronous_mode_strict, or it drops a standby that has stopped.
       - alert: QueenStoreErrors
         expr: increase(queen_store_errors_total[10m]) > 0
         labels: {severity: warning}

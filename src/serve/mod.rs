@@ -28,7 +28,7 @@ use queen_contracts::{
     mesh::{MeshProtocol, ROLE_COUNT},
     store::{Declaration, StoreProtocol},
 };
-use queen_data::{AccessConfig, Auth, KeeperConfig, Node, ShardInit};
+use queen_data::{AccessConfig, Auth, KeeperConfig, Node, ShardInit, UsersMarker};
 use queen_fabric::{
     memory::MemoryReleaser,
     placement::{Available, RoleLocation, Roles},
@@ -135,7 +135,8 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
     let is_store_shared = matches!(settings.storage.config(), DatabaseConfig::Postgres(_));
     mesh::log(&settings, &mesh_config, is_store_shared);
     let needs_stored_operator = settings.users.operator_key.is_none() && !settings.jwt.enabled;
-    let keeper = KeeperConfig { is_store_shared, needs_stored_operator, store_found_users: Arc::default() };
+    let marker = if is_store_shared { UsersMarker::find(data_dir.path()) } else { UsersMarker::default() };
+    let keeper = KeeperConfig { is_store_shared, needs_stored_operator, store_found_users: Arc::default(), marker };
     let node =
         Node::new(config, AccessConfig { auth, tls, cluster }, lines, env!("CARGO_PKG_VERSION"), boot_epoch, shards);
     roles::log(&node, &roles);

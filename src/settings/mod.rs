@@ -502,6 +502,7 @@ fn contradictions(settings: &Settings) -> Vec<Contradiction> {
             ("PG_USER", storage.user.as_ref().map(|user| user.split(':').next().unwrap_or_default().to_owned())),
             ("PG_PASSWORD", storage.password.as_ref().map(ToString::to_string)),
             ("PG_DATABASE", storage.database.clone()),
+            ("QUEEN_PG_REQUIRE_STANDBY", storage.requires_standby.then(|| "true".to_owned())),
         ];
         for (name, value) in parts {
             let Some(value) = value else { continue };

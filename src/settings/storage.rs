@@ -35,6 +35,8 @@ pub struct Storage {
     pub pg_body_group_bytes: u64,
     /// `QUEEN_PG_PREPARE`: whether statements are prepared by name; found out with each connection when absent.
     pub named_statements: Option<bool>,
+    /// `QUEEN_PG_REQUIRE_STANDBY`: whether nothing is confirmed while commits are not replicated.
+    pub requires_standby: bool,
     /// `QUEEN_APPLY_SCHEMA`: whether the schema is created and migrated, or only checked.
     pub apply_schema: bool,
     /// `QUEEN_STORE_FEATURES`: the features that a new store gets.
@@ -87,7 +89,13 @@ impl Storage {
     #[must_use]
     pub fn config(&self) -> DatabaseConfig {
         match self.postgres() {
-            Some(config) => DatabaseConfig::Postgres(Box::new(config.expect("checked when it was read"))),
+            Some(config) => {
+                let mut config = config.expect("checked when it was read");
+                if self.requires_standby {
+                    config.require_standby();
+                }
+                DatabaseConfig::Postgres(Box::new(config))
+            }
             None => DatabaseConfig::Sqlite,
         }
     }

@@ -408,6 +408,12 @@ pub(super) const TABLE: &[Setting] = &[
         "Whether statements are prepared by name. Some transaction-mode poolers do not support that.",
     ),
     setting(
+        "QUEEN_PG_REQUIRE_STANDBY",
+        Unset::Value("false"),
+        Kind::Boolean(field!(storage.requires_standby)),
+        "Whether PostgreSQL counts as unavailable while its commits wait for no synchronous standby.",
+    ),
+    setting(
         "QUEEN_APPLY_SCHEMA",
         Unset::Value("true"),
         Kind::Boolean(field!(storage.apply_schema)),

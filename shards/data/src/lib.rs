@@ -52,5 +52,5 @@ pub use shard::{
     error::{ApiError, Code},
     node::{AccessConfig, Auth, Cluster, Node, RoleLine},
     protocol::DataProtocol,
-    users::{KeeperConfig, UsersError},
+    users::{KeeperConfig, UsersError, UsersMarker},
 };

@@ -308,6 +308,11 @@ impl Database {
         self.outcomes().take_disk_usage()
     }
 
+    /// Whether commits wait for a synchronous standby. Only PostgreSQL tells.
+    pub(crate) fn is_replicated(&self) -> Option<bool> {
+        self.outcomes().is_replicated()
+    }
+
     /// The state of the database, by the last attempt to use it.
     #[must_use]
     pub fn health(&self) -> Health {

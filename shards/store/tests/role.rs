@@ -22,7 +22,17 @@ fn with_store<F: Future<Output = ()> + 'static>(
     test: impl FnOnce(StoreClient) -> F + Send + 'static,
 ) -> Vec<Declaration> {
     let on_event = Box::new(|event| {
-        assert!(matches!(event, StoreEvent::Connected | StoreEvent::Disk(_) | StoreEvent::Spool(_)), "{event:?}")
+        assert!(
+            matches!(
+                event,
+                StoreEvent::Connected
+                    | StoreEvent::Disk(_)
+                    | StoreEvent::Spool(_)
+                    | StoreEvent::HasQueue(_)
+                    | StoreEvent::Replicated(_)
+            ),
+            "{event:?}"
+        )
     });
     beside::run_with_store(beside::config(DatabaseConfig::Sqlite), dir, on_event, test)
         .expect("SQLite is always available")

@@ -60,14 +60,6 @@ fn cut_off(standby: &OwnServer, primary: &OwnServer) {
     eventually("no replication", || (primary.sql("SELECT count(*) FROM pg_stat_replication") == "0").then_some(()));
 }
 
-/// Ends the wait of a commit by `pg_cancel_backend` or `pg_terminate_backend`, and waits until this SQL shows it.
-fn end_wait(primary: &OwnServer, function: &str, is_visible: &str) {
-    eventually("a visible commit", || {
-        let ended = primary.sql(&format!("SELECT count({function}(pid)) {WAITING}; SELECT ({is_visible})"));
-        ended.ends_with('t').then_some(())
-    });
-}
-
 #[test]
 #[ignore = "slow: ./test --full"]
 fn a_standby_is_passed_over_even_while_the_primary_is_down() {
@@ -230,15 +222,18 @@ fn a_key_whose_wait_for_the_standby_was_cancelled_is_neither_acknowledged_nor_ta
 #[test]
 #[ignore = "slow: ./test --full"]
 fn a_message_that_only_the_former_primary_had_is_not_delivered_from_memory() {
-    let (primary, standby) = synchronous_pair();
+    let primary = OwnServer::primary();
+    let standby = primary.standby();
     let (writer, reader) = (start(&[primary.port]), start(&[primary.port, standby.port]));
     let pop = "/api/v1/pop/queue/q?autoAck=true&batch=10";
     assert_eq!(push_once(&mut writer.connect(), "a").status, 201);
     assert_eq!(reader.connect().get(pop).status, 200);
+    let written = primary.sql("SELECT pg_current_wal_lsn()");
+    eventually("the pop", || {
+        (standby.sql(&format!("SELECT pg_last_wal_replay_lsn() >= '{written}'")) == "t").then_some(())
+    });
     cut_off(&standby, &primary);
-    let mut client = writer.connect();
-    let lost = thread::spawn(move || push_once(&mut client, "lost"));
-    end_wait(&primary, "pg_cancel_backend", "SELECT count(*) = 2 FROM queen.segment");
+    assert_eq!(push_once(&mut writer.connect(), "lost").status, 201);
     let fetch = json!({ "entries": [{ "queue": "q", "partition": "Default", "offset": 1 }] }).to_string();
     eventually("the message", || reader.connect().post("/api/v1/fetch", &fetch).text().contains("lost").then_some(()));
     primary.stop("immediate");
@@ -247,7 +242,6 @@ fn a_message_that_only_the_former_primary_had_is_not_delivered_from_memory() {
     assert_eq!(reader.connect().get(pop).status, 204);
     assert_eq!(push_once(&mut reader.connect(), "b").json()[0]["offset"], 1);
     assert_eq!(reader.connect().get(pop).json()["messages"][0]["data"], "b");
-    assert_eq!(lost.join().expect("an answer").status, 503);
 }
 
 #[test]

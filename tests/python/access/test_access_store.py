@@ -404,6 +404,27 @@ def test_a_broker_without_users_that_starts_in_an_outage_delivers_nothing_while_
     eventually("the message", lambda: anybody.call("GET", "/api/v1/pop/queue/private")[0] == 200)
 
 
+def test_a_broker_that_has_seen_users_stays_closed_if_it_starts_without_the_setting_in_an_outage(cluster):
+    other, node = cluster.start(), cluster.start()
+    node.admin.add_user("ann")
+
+    def restart_in_outage():
+        node.stop()
+        with outage(cluster.database):
+            restarted = cluster.enter_context(UnreadyNode(node.data_dir, DATABASE_URL=cluster.database))
+            anybody = Caller(restarted.url, None)
+            # Long enough for its first look at the store.
+            statuses = {anybody.call("POST", "/api/v1/ephemeral/push", MESSAGE)[0] for _ in range(15) if not time.sleep(0.1)}
+        return restarted, anybody, statuses
+
+    node, anybody, statuses = restart_in_outage()
+    assert statuses == {503}
+    eventually("the removal", lambda: other.admin.call("DELETE", f"{ACCESS}/users/ann")[0] == 200)
+    eventually("service", lambda: anybody.call("POST", "/api/v1/ephemeral/push", MESSAGE)[0] == 201)
+    eventually("the note", lambda: not (node.data_dir / "store-has-users").exists())
+    assert restart_in_outage()[2] == {201}
+
+
 async def test_a_running_broker_without_users_refuses_all_clients_while_the_store_has_any(cluster, start_node):
     admin, node = cluster.start().admin, start_node(**cluster.settings)
     anybody, wire, link = Caller(node.url, None), node.connect(), await Link.open(node, "early")

@@ -30,6 +30,7 @@ pub(crate) mod node;
 pub(crate) mod outlet;
 pub(crate) mod owners;
 pub(crate) mod pending;
+pub(crate) mod plain_topics;
 pub(crate) mod protocol;
 pub(crate) mod quotas;
 pub(crate) mod rate;

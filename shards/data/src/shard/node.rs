@@ -174,6 +174,7 @@ pub struct Node {
     pub(super) tenant_counts: super::tenant_counts::TenantCounts,
     /// The topics that Rembus components subscribe to, with the tenant whose queues have these names.
     pub(crate) rembus_topics: SkipMap<QueueKey, ()>,
+    pub(crate) plain_topics: super::plain_topics::PlainTopics,
     /// Limits the warnings of all shards about their Rembus links. The first shard resets it at intervals.
     pub(crate) rembus_log: LogLimit<20>,
     /// The texts of large Rembus frames that any shard holds or makes, by the frame's address and length.
@@ -243,6 +244,7 @@ impl Node {
             quotas: DurableQuotas::default(),
             tenant_counts: Default::default(),
             rembus_topics: SkipMap::new(),
+            plain_topics: Default::default(),
             broken_links: super::broken_links::BrokenLinks::default(),
             rembus_log: LogLimit::default(),
             rembus_texts: SkipMap::new(),
@@ -284,6 +286,8 @@ impl Node {
             StoreEvent::Full { pops_work: true } => self.store_health.set_state(StoreState::Full),
             StoreEvent::Full { pops_work: false } => self.store_health.set_state(StoreState::Exhausted),
             StoreEvent::Disk(usage) => self.store_health.set_disk_usage(usage),
+            StoreEvent::Replicated(is_replicated) => self.store_health.set_replicated(is_replicated),
+            StoreEvent::HasQueue(hash) => self.plain_topics.note_queue(hash),
             StoreEvent::Spool(status) => self.spool.store(Arc::new(status)),
             StoreEvent::Failed(fault) => drop(self.store_faults[fault as usize].fetch_add(1, Ordering::Relaxed)),
             StoreEvent::UsedElsewhere { tenant, limits, usage, over } => {

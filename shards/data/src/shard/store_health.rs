@@ -44,6 +44,8 @@ impl StoreState {
 #[derive(Debug, Default)]
 pub(crate) struct StoreHealth {
     state: AtomicU8,
+    /// 0 while it is unknown, 1 for no and 2 for yes.
+    is_replicated: AtomicU8,
     free_bytes: AtomicU64,
     /// 0 unless the database is embedded.
     store_bytes: AtomicU64,
@@ -58,6 +60,15 @@ impl StoreHealth {
 
     pub(crate) fn state(&self) -> StoreState {
         StoreState::ALL[usize::from(self.state.load(Ordering::Relaxed))]
+    }
+
+    pub(crate) fn set_replicated(&self, is_replicated: bool) {
+        self.is_replicated.store(1 + u8::from(is_replicated), Ordering::Relaxed);
+    }
+
+    /// Whether commits wait for a synchronous standby, once PostgreSQL has told.
+    pub(crate) fn is_replicated(&self) -> Option<bool> {
+        self.is_replicated.load(Ordering::Relaxed).checked_sub(1).map(|value| value == 1)
     }
 
     pub(crate) fn set_disk_usage(&self, usage: DiskUsage) {

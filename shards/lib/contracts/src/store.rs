@@ -71,6 +71,10 @@ pub enum StoreEvent {
     },
     /// The space on the disk of the database has changed. Only SQLite reports it.
     Disk(DiskUsage),
+    /// Whether commits wait for a synchronous standby. Only PostgreSQL reports it.
+    Replicated(bool),
+    /// The durable queue with this [hash](queen_fabric::slice::slice) may exist. It comes before the answer that tells a client so.
+    HasQueue(u64),
     /// The state of the spool has changed.
     Spool(SpoolStatus),
     /// The database answered with an error, or not at all.

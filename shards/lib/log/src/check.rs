@@ -153,7 +153,7 @@ impl<T: Copy> Log<T> {
         match wait {
             Wait::Load(load) => jobs.iter().any(|job| matches!(job, Job::Load(running) if running == load)),
             Wait::Conversion(..) => jobs.iter().any(|job| matches!(job, Job::Convert(_, ends) if ends == wait)),
-            Wait::CreateQueue(..) | Wait::CreatePartition(..) | Wait::CreateGroup(..) => {
+            Wait::CreateQueue(..) | Wait::CreatePartition(..) | Wait::CreateGroup(..) | Wait::FirstPop(..) => {
                 jobs.iter().any(|job| matches!(job, Job::Create(rows) if rows.iter().any(|(ends, _)| ends == wait)))
             }
             Wait::Epochs(queue) => jobs.iter().any(|job| matches!(job, Job::Epochs(of, _) if of == queue)),

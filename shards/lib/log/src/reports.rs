@@ -1,12 +1,14 @@
 //! What the log has found out for its caller, besides answers: for the operator, for metrics and for other brokers.
 
-use std::mem;
+use std::{mem, sync::Arc};
 
+use queen_ids::TenantId;
 use queen_model::{
     histogram::TimeHistogram,
     id::{PartitionId, QueueId},
     latencies::Latencies,
     request::Skipped,
+    row::QueueRow,
 };
 
 use crate::{
@@ -31,6 +33,7 @@ pub(crate) struct Reports {
     skipped: Vec<Skipped>,
     hidden_pushes: HiddenPushes,
     news: Vec<News>,
+    found_queues: Vec<(TenantId, Arc<str>)>,
     changed_queues: ChangedQueues,
     delivery_times: TimeHistogram,
     delivery_latencies: Latencies,
@@ -73,6 +76,10 @@ impl Reports {
         self.skipped.push(skipped);
     }
 
+    pub(crate) fn add_found(&mut self, queue: &QueueRow) {
+        self.found_queues.push((queue.tenant, Arc::clone(&queue.name)));
+    }
+
     pub(crate) fn add_news(&mut self, news: News) {
         self.news.push(news);
     }
@@ -110,6 +117,11 @@ impl<T: Copy> Log<T> {
     /// has created the group.
     pub fn take_skipped(&mut self) -> Vec<Skipped> {
         mem::take(&mut self.reports.skipped)
+    }
+
+    /// Takes the queues that were created, or found in the store, since the last call.
+    pub fn take_found_queues(&mut self) -> Vec<(TenantId, Arc<str>)> {
+        mem::take(&mut self.reports.found_queues)
     }
 
     /// Takes the news for other brokers since the last call. Always empty unless [`tells`](crate::LogConfig::tells) is

@@ -20,7 +20,7 @@ use crate::{
     bound::{PendingPage, PlannedAcks, Span},
     bundle::{Bundle, Bundled},
     groups::{ChangedGroup, GroupChanged, GroupStep},
-    id::{LeaseId, PartitionId, QueueId},
+    id::{LeaseId, PartitionId, QueueId, hash_of_id},
     jumps::Jumps,
     kafka::{
         convert::Conversion,
@@ -30,6 +30,7 @@ use crate::{
     },
     key::{KeyName, KeyRange, KeyRow},
     options::{OptionsPatch, QueueOptions},
+    request::Scope,
     retention::{QueueName, RecordDeletion, Retain, StartChange, Trim, Trimmed},
     row::{CursorRow, DeadLetter, Failures, GroupRow, IndexRow, PartitionRow, QueueRow, SegmentRow},
     segment::Segment,
@@ -514,6 +515,43 @@ pub enum Create {
         /// As in [`GroupRow`].
         conflation: bool,
     },
+    /// The time of a first pop, at most the time of creation. With `None`, it is only looked up.
+    FirstPop(FirstPop, Option<i64>),
+}
+
+/// Names the first pop of a group by namespace, task or partition. The group starts at its time in what is created later.
+///
+/// A deletion of the group on all queues removes it. So does one on its queue, or on any if it has none.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct FirstPop {
+    /// The tenant.
+    pub tenant: TenantId,
+    /// The group.
+    pub group: Arc<str>,
+    /// The partition's queue, or empty.
+    pub queue: Arc<str>,
+    /// A hash of the names that it pops by.
+    pub scope: i64,
+}
+
+impl FirstPop {
+    /// It is kept for this long after it was last asked for with a time, and each new one removes a few that are older.
+    pub const KEPT_US: i64 = 30 * Self::RENEWED_AFTER_US;
+    /// That use is noted only once a day.
+    pub const RENEWED_AFTER_US: i64 = 86_400_000_000;
+
+    /// `None` for a pop of one whole queue, which registers its group there.
+    #[must_use]
+    pub fn of(tenant: TenantId, group: &Arc<str>, scope: &Scope) -> Option<Self> {
+        // No name has a NUL.
+        let part = |name: &Option<Arc<str>>| name.as_ref().map_or_else(String::new, |name| format!("={name}"));
+        let (queue, names) = match scope {
+            Scope::Queue(_) => return None,
+            Scope::Partition(queue, partition) => (Arc::clone(queue), format!("{queue}\0{partition}")),
+            Scope::Discover { namespace, task } => (Arc::default(), format!("\0{}\0{}", part(namespace), part(task))),
+        };
+        Some(Self { tenant, group: Arc::clone(group), queue, scope: hash_of_id(names.as_bytes()).cast_signed() })
+    }
 }
 
 /// The row that exists after a [`Create`].
@@ -530,6 +568,8 @@ pub enum Created {
         /// Whether it did not exist before.
         is_new: bool,
     },
+    /// The time of the first pop, if there was one before.
+    FirstPop(Option<i64>),
     /// Its queue is gone.
     Gone,
 }

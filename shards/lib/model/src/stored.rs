@@ -273,6 +273,12 @@ pub fn is_encrypted(row: &SegmentRow) -> bool {
     row.data.get(1).is_some_and(|form| form & (SEALED | OPENED) != 0)
 }
 
+/// Whether it is still encrypted.
+#[must_use]
+pub fn is_sealed(row: &SegmentRow) -> bool {
+    sealed_header_bytes(&row.data).is_some()
+}
+
 /// How many bytes [`Packer::decompress`] would produce for a row. `None` if it is not compressed.
 #[must_use]
 pub fn decompressed_bytes(row: &SegmentRow) -> Option<usize> {
@@ -392,7 +398,7 @@ impl Packer {
             PLAIN if content.len() == header.raw_bytes => {}
             PLAIN => return Err(damaged("its size differs from the stored length")),
             ZSTD => return Err(damaged("zstd cannot read it")),
-            REFERENCE => return Err(damaged("its body, which is stored apart, is missing or has a wrong checksum")),
+            REFERENCE => return Err(damaged("its body is missing or has a wrong checksum")),
             SEALED.. => return Err(damaged("its encrypted body was changed, or belongs to another row")),
             _ => return Err(damaged("its form byte is unknown")),
         }
@@ -533,7 +539,7 @@ mod tests {
             assert!(fault(&[&stored[..2], &[stored[2] ^ 1], &stored[3..]].concat(), 3).contains("corrupt"));
         }
         assert!(fault(&[], 3).contains("empty") && fault(&[9, 0, 0], 3).contains("format 9"));
-        assert!(fault(&[1, REFERENCE, 9, 0, 1, 2, 3, 4, 5, 6, 7, 8], 3).contains("stored apart, is missing"));
+        assert!(fault(&[1, REFERENCE, 9, 0, 1, 2, 3, 4, 5, 6, 7, 8], 3).contains("body is missing"));
     }
 
     #[test]

@@ -25,7 +25,7 @@ use crate::{
         pool::Pool,
         watch,
     },
-    queries::kafka_transactions,
+    queries::{kafka_transactions, safe_time::SafeTime},
     server::{Server, SharedConnection},
 };
 
@@ -67,6 +67,7 @@ impl Postgres {
             sweep: Cell::default(),
             maintainer,
             observer: observations::Observer::default(),
+            safe_time: SafeTime::default(),
             is_reachable: Cell::new(!was_unavailable),
             failed_size: Cell::default(),
             waiting: RefCell::default(),

@@ -18,11 +18,13 @@ use crate::{
     bodies,
     bodies::Upkeep,
     connection::{
-        access::Purpose,
+        access::{Access, Purpose},
         session::{QueryError, Session},
         standby,
     },
-    queries::{Db, MaintenanceDb, admin, catch_up, create, encryption, housekeeping, kafka_transactions, load},
+    queries::{
+        Db, MaintenanceDb, admin, catch_up, changes, create, encryption, housekeeping, kafka_transactions, load,
+    },
     server::{LOADERS, Server, SharedConnection},
 };
 
@@ -100,7 +102,7 @@ impl Server {
         let attempt = async |session: &Rc<Session>| {
             // What an earlier attempt has written is not written again, and the standby may lack it.
             let awaits_standby = std::mem::replace(&mut may_be_done, true) && connection.purpose == Purpose::Change;
-            let output = execute(session, self, job).await?;
+            let output = self.execute_on_safe_data(session, job).await?;
             if awaits_standby {
                 standby::catch_up(session).await?;
             }
@@ -116,6 +118,22 @@ impl Server {
         )
         .await
     }
+
+    /// While the standby is known to be behind, the server may show commits that a failover would lose. So no job begins
+    /// then, and a read that ends then is repeated.
+    async fn execute_on_safe_data(&self, session: &Session, job: &Job) -> Result<Output, QueryError> {
+        let Access { standby, primary, .. } = &self.access;
+        if matches!(job, Job::Read(AnyRead::AwaitStandby(_))) {
+            return execute(session, self, job).await;
+        }
+        loop {
+            standby.until_caught_up(primary).await?;
+            let output = execute(session, self, job).await?;
+            if !standby.is_behind(primary) || !matches!(job, Job::Read(_) | Job::Log(Work::Load(_))) {
+                return Ok(output);
+            }
+        }
+    }
 }
 
 async fn execute(session: &Session, server: &Server, job: &Job) -> Result<Output, QueryError> {
@@ -127,6 +145,9 @@ async fn execute(session: &Session, server: &Server, job: &Job) -> Result<Output
         }
         Job::Log(Work::Load(Load::CatchUp(asked))) => {
             Done::Loaded(Loaded::CaughtUp(Box::new(catch_up::run(session, keys, asked).await?)))
+        }
+        &Job::Log(Work::Load(Load::Changed { since_us, limit })) => {
+            Done::Loaded(changes::since(session, &server.safe_time, since_us, limit).await?)
         }
         Job::Log(Work::Load(load)) => Done::Loaded(opened(keys, load::load(session, load).await?).await?),
         Job::Log(Work::Create(creates)) => Done::Created(create::create(session, creates).await?),

@@ -26,7 +26,7 @@ use crate::{
         session::Session,
     },
     maintainer::Call,
-    queries::{housekeeping::Sweep, kafka_transactions},
+    queries::{housekeeping::Sweep, kafka_transactions, safe_time::SafeTime},
     recovery::BACKOFF_MIN,
 };
 
@@ -51,6 +51,7 @@ pub(crate) struct Server {
     pub(crate) lanes: RefCell<Lanes>,
     pub(crate) upkeep: Upkeep,
     pub(crate) observer: observations::Observer,
+    pub(crate) safe_time: SafeTime,
     pub(crate) changer: SharedConnection,
     /// For Kafka's groups, and for its registry and the list of encryption keys. Neither may wait behind retention, nor one behind the other.
     pub(crate) kafka_groups: SharedConnection,

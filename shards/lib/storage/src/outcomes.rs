@@ -59,6 +59,7 @@ struct State {
     replies: HashMap<u64, Reply>,
     queries: u64,
     health: Health,
+    is_replicated: Option<bool>,
     /// Errors since the last [`take_faults`](Outcomes::take_faults).
     faults: Vec<StoreFault>,
     disk_usage: Option<DiskUsage>,
@@ -134,6 +135,16 @@ impl Outcomes {
             state.health = health;
             changed
         });
+    }
+
+    /// Whether commits wait for a synchronous standby, if the database has told.
+    pub fn is_replicated(&self) -> Option<bool> {
+        self.lock().is_replicated
+    }
+
+    /// Sets that, and wakes the task if it has changed.
+    pub fn set_replicated(&self, is_replicated: bool) {
+        self.change(|state| state.is_replicated.replace(is_replicated) != Some(is_replicated));
     }
 
     /// Sets the space on the disk, and wakes the task if it has changed.

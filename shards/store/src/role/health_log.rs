@@ -1,4 +1,4 @@
-//! Tells the log when the database goes away, why, and when it is back.
+//! Tells the log when the database goes away, why, and when it is back. The same for its standby.
 
 use queen_model::health::Health;
 
@@ -10,6 +10,7 @@ const REASONS_MAX: usize = 8;
 #[derive(Debug, Default)]
 pub(super) struct HealthLog {
     reasons: Vec<Box<str>>,
+    is_replicated: Option<bool>,
 }
 
 impl HealthLog {
@@ -28,6 +29,19 @@ impl HealthLog {
         if !matches!(now, Health::Disconnected(_)) {
             self.reasons.clear();
         }
+    }
+
+    /// Returns whether that has changed.
+    pub(super) fn note_replicated(&mut self, is_replicated: bool) -> bool {
+        match (self.is_replicated.replace(is_replicated), is_replicated) {
+            (Some(true), true) | (Some(false), false) => return false,
+            (_, true) => tracing::info!("commits are replicated to a synchronous standby"),
+            (None, false) => tracing::info!("commits wait for no synchronous standby"),
+            (Some(true), false) => tracing::error!(
+                "commits are no longer replicated: PostgreSQL waits for no synchronous standby, so a failover can lose them"
+            ),
+        }
+        true
     }
 
     fn is_news(&mut self, before: &str, reason: &str) -> bool {

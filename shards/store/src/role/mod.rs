@@ -320,6 +320,9 @@ impl Role {
             }
         }
         more |= self.start_loads();
+        for (tenant, queue) in self.log.take_found_queues() {
+            self.note_queue(Some(tenant), &queue);
+        }
         for (caller, answer) in self.log.take_answers() {
             coop::spend(ENVELOPE_UNITS);
             match caller {
@@ -414,6 +417,7 @@ impl Role {
             Message::Available(places) => {
                 let (mut ends, mut queues) = (Vec::new(), Vec::new());
                 for place in places {
+                    self.note_queue(place.tenant, &place.queue);
                     match peers::partition_of(&place).zip(place.end) {
                         Some(end) => ends.push(end),
                         None => queues.push(place.queue_name()),
@@ -434,6 +438,7 @@ impl Role {
                 self.on_remote_change(PeerHint::Dirty, queues);
             }
             Message::ConfigSet(queue) | Message::ConfigDelete(queue) => {
+                self.note_queue(queue.tenant, &queue.queue);
                 self.on_remote_change(PeerHint::Changed, [queue])
             }
             Message::Maintenance(on) => self.on_remote_switch(Switch::PushMaintenance, on),
@@ -444,6 +449,11 @@ impl Role {
             | Message::View(_)
             | Message::EphemeralAdmin(..) => {}
         }
+    }
+
+    /// Tells the node that a durable queue may exist.
+    fn note_queue(&self, tenant: Option<TenantId>, queue: &str) {
+        (self.on_event)(StoreEvent::HasQueue(queen_fabric::slice::slice(tenant.unwrap_or(TenantId::DEFAULT), queue)));
     }
 
     fn on_remote_change(&mut self, hint: PeerHint, queues: impl IntoIterator<Item = QueueName>) {
@@ -632,6 +642,9 @@ impl Role {
         }
         if let Some(usage) = self.database.take_disk_usage() {
             (self.on_event)(StoreEvent::Disk(usage));
+        }
+        if let Some(is_replicated) = self.database.is_replicated().filter(|is| self.health_log.note_replicated(*is)) {
+            (self.on_event)(StoreEvent::Replicated(is_replicated));
         }
         let health = self.database.health();
         if health == self.health {

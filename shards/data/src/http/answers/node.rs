@@ -186,6 +186,11 @@ pub(crate) const STATUS: Kind = shape(
         always("parked", Count, "The number of pops and fetches that wait."),
         always("openRequests", Count, "The number of requests that wait for their reply."),
         always("ephemeral", EPHEMERAL, "Its ephemeral queues."),
+        maybe(
+            "replicated",
+            Boolean,
+            "Whether its commits wait for a synchronous standby. There once PostgreSQL has told.",
+        ),
         always(
             "features",
             Map(&OrNull(&Boolean)),

@@ -42,6 +42,9 @@ pub(super) fn status(
             member(body, "maxBytes").number(node.config.ephemeral_max_bytes);
             member(body, "enabled").boolean(shards.iter().all(|shard| shard.ephemeral_enabled));
         });
+        if let Some(is_replicated) = node.store_health.is_replicated() {
+            member(body, "replicated").boolean(is_replicated);
+        }
         transactions.append_features(body);
         parts.append(body);
         member(body, "rembus").object(|body| {

@@ -197,6 +197,11 @@ fn durable_families(page: &mut Page, node: &Node, shards: &[Observation]) {
         "Whether the store of the durable queues is reachable.",
         u8::from(node.is_store_connected()),
     );
+    let name = "queen_store_replicated";
+    page.family(name, "gauge", "Whether commits wait for a synchronous standby. With PostgreSQL only.");
+    if let Some(is_replicated) = node.store_health.is_replicated() {
+        page.sample(name, &[], u8::from(is_replicated));
+    }
     disk_families(page, node);
     let name = "queen_store_errors_total";
     page.family(name, "counter", "Errors of the database of the durable queues, by kind.");

@@ -23,6 +23,7 @@ impl Peers {
         self.make_room(tenant, queue, 0, queue.len() as u64 + 1024);
         let options = engine_options(options);
         let applied = self.engine.borrow_mut().configure(now_ms, tenant, queue, options, &mut &self.outlet);
+        self.node.plain_topics.note_queue(queen_fabric::slice::slice(tenant, queue));
         if applied.is_ok() {
             self.configure_parts(tenant, queue, options);
         }

@@ -2,6 +2,7 @@
 //!
 //! Most topics are not, and a publication must not cost a query of the database. So both positive and negative results
 //! are cached, and those in use are refreshed beside the traffic. They do not age while the database owes an answer.
+//! A negative one ends as soon as this broker [learns of the queue](crate::shard::plain_topics).
 
 use std::{
     cell::{Cell, RefCell},
@@ -12,6 +13,7 @@ use std::{
 
 use hashbrown::{HashMap, HashSet};
 use queen_contracts::queries::reads::ListChanged;
+use queen_fabric::slice::slice;
 use queen_ids::{QueueKey, TenantId};
 use queen_model::read::{ChangedEntry, ChangedPartitions};
 use queen_rembus::router::NO_TENANT;
@@ -19,6 +21,7 @@ use queen_runtime::{self as rt, Notify};
 
 use crate::shard::{
     Shard,
+    plain_topics::Doubt,
     protocol::{Answer, Ask, DepthAsk},
 };
 
@@ -60,6 +63,7 @@ struct Entry {
     fresh_until_ms: u64,
     /// Whether it is about to be refreshed.
     is_wanted: Cell<bool>,
+    doubt: Doubt,
 }
 
 /// How long an answer counts as true. If its topic is in use, it is refreshed in the second half of that time.
@@ -90,7 +94,11 @@ fn can_be_queue(topic: &str) -> bool {
 
 impl Entry {
     fn is_due(&self, now_ms: u64) -> bool {
-        now_ms + FRESH_MS / 2 >= self.fresh_until_ms
+        now_ms + FRESH_MS / 2 >= self.fresh_until_ms || self.is_doubted()
+    }
+
+    fn is_doubted(&self) -> bool {
+        self.kind != Kind::DurableQueue && self.doubt.is_raised()
     }
 }
 
@@ -138,7 +146,8 @@ impl Catalog {
 
     fn holds(&self, entry: &Entry, at_ms: u64) -> bool {
         let at_ms = self.unanswered_since_ms.get().map_or(at_ms, |since_ms| since_ms.min(at_ms));
-        at_ms < entry.fresh_until_ms || at_ms < entry.fresh_until_ms + FRESH_MS && self.has_stalled()
+        !entry.is_doubted()
+            && (at_ms < entry.fresh_until_ms || at_ms < entry.fresh_until_ms + FRESH_MS && self.has_stalled())
     }
 
     /// Whether the database has owed an answer for the [`LOOK_UP_TIMEOUT`].
@@ -213,10 +222,10 @@ impl Catalog {
     }
 
     pub(super) fn note(&self, name: &QueueName, kind: Kind) {
-        self.note_at(name, kind, self.shard.now_ms());
+        self.note_at(name, kind, self.shard.now_ms(), Doubt::default());
     }
 
-    fn note_at(&self, (tenant, topic): &QueueName, kind: Kind, now_ms: u64) {
+    fn note_at(&self, (tenant, topic): &QueueName, kind: Kind, now_ms: u64, doubt: Doubt) {
         let mut topics = self.topics.borrow_mut();
         let topics = topics.entry(*tenant).or_default();
         if topics.len() >= TOPICS_MAX && !topics.contains_key(topic) {
@@ -228,7 +237,7 @@ impl Catalog {
         let fresh_until_ms = now_ms + FRESH_MS;
         // A lookup may have been overtaken by the creation of its queue.
         if topics.get(topic).is_none_or(|entry| entry.fresh_until_ms <= fresh_until_ms) {
-            topics.insert(Arc::clone(topic), Entry { kind, fresh_until_ms, is_wanted: Cell::new(false) });
+            topics.insert(Arc::clone(topic), Entry { kind, fresh_until_ms, is_wanted: Cell::new(false), doubt });
         }
     }
 
@@ -267,17 +276,19 @@ impl Catalog {
             topics.dedup();
             for topics in topics.chunks(TOPICS_AT_ONCE) {
                 let asked_ms = self.shard.now_ms();
+                let doubts =
+                    Vec::from_iter(topics.iter().map(|topic| self.shard.node.plain_topics.watch(slice(tenant, topic))));
                 let found = self.query(tenant, topics).await;
                 let local = self.local_kinds(tenant, topics).await;
                 let Some(ChangedPartitions { entries, .. }) = found else {
                     topics.iter().zip(local).for_each(|(topic, kind)| self.note_local(tenant, topic, kind));
                     continue;
                 };
-                for ((topic, found), local) in topics.iter().zip(entries).zip(local) {
+                for (((topic, found), local), doubt) in topics.iter().zip(entries).zip(local).zip(doubts) {
                     let name = (tenant, Arc::clone(topic));
                     let before = self.kind(&name);
                     let kind = if found.is_some() { Kind::DurableQueue } else { local };
-                    self.note_at(&name, kind, asked_ms);
+                    self.note_at(&name, kind, asked_ms, doubt);
                     if kind == Kind::DurableQueue && before.is_some_and(|before| before != kind) {
                         new.push(name);
                     }

@@ -43,6 +43,12 @@ pub(super) fn is_acked(submission: &Submission) -> bool {
     publication(submission).flags.is_acked()
 }
 
+/// Its id, if its publisher waits for an ack.
+pub(super) fn id_to_ack(submission: &Submission) -> Option<queen_rembus::frame::FrameId> {
+    let publication = publication(submission);
+    publication.id.filter(|_| publication.flags.is_acked())
+}
+
 /// The payload of a publication as JSON text.
 pub(super) fn payload(submission: &Submission, has_room: HasRoom<'_>) -> Result<Vec<u8>, json::Error> {
     json::to_payload_within(publication(submission).args, has_room).map(|(payload, _)| payload)

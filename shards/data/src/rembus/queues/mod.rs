@@ -13,7 +13,7 @@ mod tail;
 
 use std::{
     cell::{Cell, RefCell},
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     future::poll_fn,
     mem,
     ops::Bound,
@@ -77,6 +77,8 @@ pub(super) struct Queues {
     durables: RefCell<HashMap<Arc<str>, Vec<Rc<DurableSubscription>>>>,
     postponed: Postponed,
     messages: SharedMessages,
+    /// Publications that ephemeral queues have refused. With QoS 2, the router takes their next attempts for duplicates.
+    unqueued: RefCell<HashSet<FrameId>>,
 }
 
 /// Publications that are stored together, by topic, each with its record.
@@ -90,6 +92,9 @@ const SUBMISSIONS_AT_ONCE: usize = 1000;
 
 /// With this many bytes of payloads, no more are converted until they are stored. JSON may be much longer than its CBOR.
 const CONVERTED_BYTES_MAX: usize = 16 << 20;
+
+/// The most refused publications that are remembered.
+const UNQUEUED_MAX: usize = 65_536;
 
 const NOT_PUSHED: &str = "a publication was not pushed to the ephemeral queue";
 
@@ -115,6 +120,7 @@ impl Queues {
             durables: RefCell::default(),
             postponed: Postponed::default(),
             messages: SharedMessages::default(),
+            unqueued: RefCell::default(),
         }
     }
 
@@ -237,18 +243,40 @@ impl Rembus {
         let kind = self.hub().queues.catalog.settle(kind, tenant, &submission.topic).await;
         let is_new = self.hub().router.borrow_mut().note_submission(submission, self.shard.now_ms());
         // Every member knows a declared queue, so one that forwards a publication has pushed it already.
-        if is_new
+        let (unqueued, id) = (&self.hub().queues.unqueued, message::id_to_ack(submission));
+        let is_resent = id.is_some_and(|id| unqueued.borrow_mut().remove(&id));
+        if (is_new || is_resent)
             && let Kind::EphemeralQueue { is_declared } = kind
             && !(is_declared && self.leads_to_member(submission.link))
         {
             // It does not count for the tenant's rate: a publisher that wants no ack could not learn of that refusal.
-            match self.admit(tenant, Write::Ephemeral { messages: 0, by_operator: false }) {
+            let is_queued = match self.admit(tenant, Write::Ephemeral { messages: 0, by_operator: false }) {
                 Ok(admission) => self.push(admission, tenant, submission).await,
-                Err(error) => self.lost(DropReason::Store, NOT_PUSHED, &submission.topic, error),
+                Err(error) => {
+                    self.lost(DropReason::Store, NOT_PUSHED, &submission.topic, error);
+                    false
+                }
+            };
+            if let Some(id) = id.filter(|_| !is_queued) {
+                return self.publish_unqueued(id, submission, is_new);
             }
         }
         self.hub().router.borrow_mut().publish(submission, is_new, self.shard.now_ms());
         self.apply_outputs_of(Some(submission.link));
+    }
+
+    /// Subscribers get a publication that its ephemeral queue has refused, but its publisher gets no ack.
+    fn publish_unqueued(self: &Rc<Self>, id: FrameId, submission: &Submission, is_new: bool) {
+        let mut unqueued = self.hub().queues.unqueued.borrow_mut();
+        if unqueued.len() >= UNQUEUED_MAX {
+            unqueued.clear();
+        }
+        unqueued.insert(id);
+        drop(unqueued);
+        if is_new {
+            self.hub().router.borrow_mut().publish_unacked(submission, self.shard.now_ms());
+            self.apply_outputs_of(Some(submission.link));
+        }
     }
 
     /// Stores the publications that wait for that, and delivers those whose queues are gone.
@@ -325,20 +353,20 @@ impl Rembus {
         self.value_lost(format_args!("the pushed message {id:?} was not delivered"), queue, error);
     }
 
-    /// Pushes a publication to the ephemeral queue of its name. Subscribers get it even if the push fails.
-    async fn push(&self, admission: Admission, tenant: TenantId, submission: &Submission) {
-        let (queue, what) = (&submission.topic, NOT_PUSHED);
+    /// Pushes a publication to the ephemeral queue of its name. Returns `false` if that fails, which it reports.
+    async fn push(&self, admission: Admission, tenant: TenantId, submission: &Submission) -> bool {
+        let queue = &submission.topic;
         let (node, mut reservations) = (&self.shard.node, Vec::new());
         let translate =
             || message::payload(submission, &mut |bytes| memory::reserve_into(node, bytes, &mut reservations));
         match rt::sliced(message::translation_units(submission.message.len()), translate).await {
-            Ok(payload) => {
-                if let Err(error) = self.try_push(admission, tenant, queue, payload).await {
-                    self.lost(DropReason::Store, what, queue, error);
-                }
-            }
-            Err(error) => self.value_lost(what, queue, error),
+            Ok(payload) => match self.try_push(admission, tenant, queue, payload).await {
+                Ok(()) => return true,
+                Err(error) => self.lost(DropReason::Store, NOT_PUSHED, queue, error),
+            },
+            Err(error) => self.value_lost(NOT_PUSHED, queue, error),
         }
+        false
     }
 
     async fn try_push(

@@ -17,7 +17,7 @@ use queen_contracts::{
 };
 use queen_ids::TenantId;
 
-use super::{UsersError, replica::LostEdits, worker::Worker};
+use super::{UsersError, UsersMarker, replica::LostEdits, worker::Worker};
 use crate::shard::{Shard, protocol::Ask};
 
 /// The pause between two looks at the store. A change has to reach every broker within two seconds.
@@ -31,6 +31,7 @@ pub(super) struct Follower {
     shard: Rc<Shard>,
     users: Rc<Users>,
     worker: Rc<Worker>,
+    marker: UsersMarker,
     /// What all tenants were last read for.
     sums: Option<HeadSums>,
     /// The damage that was found then, and when.
@@ -39,8 +40,8 @@ pub(super) struct Follower {
 }
 
 impl Follower {
-    pub(super) fn new(shard: Rc<Shard>, users: Rc<Users>, worker: Rc<Worker>) -> Self {
-        Self { shard, users, worker, sums: None, damage: None, due: Instant::now() }
+    pub(super) fn new(shard: Rc<Shard>, users: Rc<Users>, worker: Rc<Worker>, marker: UsersMarker) -> Self {
+        Self { shard, users, worker, marker, sums: None, damage: None, due: Instant::now() }
     }
 
     /// When it is time for the next [look](Self::follow).
@@ -153,6 +154,7 @@ impl Follower {
             // What only the old one has may take long to free.
             self.worker.run(move |_| drop(before)).await;
         }
+        self.marker.set(!table.is_empty()).await;
     }
 
     async fn tell_mesh(&self, before: &Table, table: &Table) {

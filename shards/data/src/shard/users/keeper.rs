@@ -22,7 +22,8 @@ use queen_contracts::{
 use queen_runtime as rt;
 
 use super::{
-    EditAsk, EditResult, UsersError, follower::Follower, queue::Waiting, replica::PlannedEdit, worker::Worker,
+    EditAsk, EditResult, KeeperConfig, UsersError, follower::Follower, queue::Waiting, replica::PlannedEdit,
+    worker::Worker,
 };
 use crate::shard::{
     Shard,
@@ -72,10 +73,10 @@ pub(super) struct Keeper {
 }
 
 impl Keeper {
-    pub(super) fn new(shard: Rc<Shard>, users: Rc<Users>, needs_operator: bool) -> Result<Self, UsersError> {
+    pub(super) fn new(shard: Rc<Shard>, users: Rc<Users>, config: KeeperConfig) -> Result<Self, UsersError> {
         let worker = Rc::new(Worker::start().map_err(|error| UsersError::Thread(error.to_string()))?);
-        let follower = Follower::new(Rc::clone(&shard), Rc::clone(&users), Rc::clone(&worker));
-        Ok(Self { shard, users, worker, follower, needs_operator, logged: None })
+        let follower = Follower::new(Rc::clone(&shard), Rc::clone(&users), Rc::clone(&worker), config.marker);
+        Ok(Self { shard, users, worker, follower, needs_operator: config.needs_stored_operator, logged: None })
     }
 
     /// Puts what has changed in force, and checks the first table for an operator.

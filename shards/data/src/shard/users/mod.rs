@@ -6,10 +6,12 @@
 //! | [`follower`] | reads what has changed, and puts it in force |
 //! | [`replica`], [`worker`] | turn rows into tables and edits into rows, off the shard |
 //! | [`refusal`] | takes the place of all that without `QUEEN_USERS` |
+//! | [`marker`] | remembers over a restart that there are users |
 
 mod error;
 mod follower;
 mod keeper;
+mod marker;
 mod queue;
 mod refusal;
 mod replica;
@@ -17,7 +19,10 @@ mod worker;
 
 use std::{
     rc::Rc,
-    sync::{Arc, atomic::AtomicBool},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -27,9 +32,9 @@ use queen_fabric::ShardId;
 use queen_ids::TenantId;
 use queen_runtime as rt;
 
-pub use self::error::UsersError;
 use self::keeper::Keeper;
 pub(super) use self::queue::EditQueue;
+pub use self::{error::UsersError, marker::UsersMarker};
 use crate::shard::{
     Shard,
     error::ApiError,
@@ -52,6 +57,8 @@ pub struct KeeperConfig {
     pub needs_stored_operator: bool,
     /// Set while the store refuses to use its database, because that has users and this broker lacks `QUEEN_USERS`.
     pub store_found_users: Arc<AtomicBool>,
+    /// Whether the store had users when it was last seen.
+    pub marker: UsersMarker,
 }
 
 /// Edits of a tenant's users, rules and quotas. Their author may alter its cluster.
@@ -123,16 +130,21 @@ impl Shard {
         let Some(users) = self.users.clone() else {
             let has_users = refusal::has_users(self).await;
             if has_users == Ok(true) {
+                config.marker.set(true).await;
                 return Err(UsersError::Ignored);
             }
             if config.is_store_shared {
-                rt::spawn_local(refusal::watch(Rc::clone(self), config.store_found_users)).detach();
+                if config.marker.is_set() && !(is_store_reachable && has_users.is_ok()) {
+                    self.node.ignores_users.store(true, Ordering::Relaxed);
+                    tracing::error!("refusing all clients until the database shows otherwise: {}", UsersError::Ignored);
+                }
+                rt::spawn_local(refusal::watch(Rc::clone(self), config)).detach();
                 return Ok(());
             }
             // Nothing would look again.
             return has_users.map(drop);
         };
-        let mut keeper = Keeper::new(Rc::clone(self), users, config.needs_stored_operator)?;
+        let mut keeper = Keeper::new(Rc::clone(self), users, config)?;
         if is_store_reachable {
             match keeper.follow().await {
                 Ok(()) | Err(UsersError::Unavailable(_)) => {}

@@ -1,19 +1,12 @@
 //! What a broker without `QUEEN_USERS` does about users: it serves nobody while its store has any, since it would ignore them.
 //! While another broker of its cluster has any, it serves no ephemeral queues.
 
-use std::{
-    rc::Rc,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{rc::Rc, sync::atomic::Ordering, time::Duration};
 
 use queen_contracts::{Feature, queries::reads::HasUsers};
 use queen_runtime as rt;
 
-use super::UsersError;
+use super::{KeeperConfig, UsersError};
 use crate::shard::{
     Shard,
     error::{ApiError, Code},
@@ -62,12 +55,14 @@ pub(super) async fn has_users(shard: &Shard) -> Result<bool, UsersError> {
 }
 
 /// Begins and ends the refusal, for as long as the shard runs. An outage changes nothing.
-pub(super) async fn watch(shard: Rc<Shard>, store_found_users: Arc<AtomicBool>) {
+pub(super) async fn watch(shard: Rc<Shard>, config: KeeperConfig) {
     rt::name_task("users");
     loop {
         rt::sleep(INTERVAL).await;
-        let found = if store_found_users.load(Ordering::Relaxed) { Ok(true) } else { has_users(&shard).await };
-        let Ok(refuses) = found else { continue };
+        // Without the database, the store's features may be unknown too.
+        let is_connected = shard.node.is_store_connected();
+        let found = if config.store_found_users.load(Ordering::Relaxed) { Ok(true) } else { has_users(&shard).await };
+        let Some(refuses) = found.ok().filter(|has_users| *has_users || is_connected) else { continue };
         match (shard.node.ignores_users.swap(refuses, Ordering::Relaxed), refuses) {
             (false, true) => {
                 tracing::error!("refusing all clients: {}", UsersError::Ignored);
@@ -76,5 +71,6 @@ pub(super) async fn watch(shard: Rc<Shard>, store_found_users: Arc<AtomicBool>) 
             (true, false) => tracing::info!("serving clients again: the store has no users, rules or client quotas"),
             _ => {}
         }
+        config.marker.set(refuses).await;
     }
 }

@@ -64,6 +64,7 @@ impl<T: Copy> Log<T> {
     /// Processes the outcome of a step. The cache is updated even if the operation has timed out.
     pub(crate) fn group_step_done(&mut self, key: OpKey, step: GroupChanged) {
         self.measure_jumps(step.jumps, step.groups.first());
+        self.waitlists.first_pops().forget();
         for changed in &step.groups {
             self.group_changed(changed);
             let tenant = match self.ops.get(key).map(|op| &op.kind) {
@@ -87,6 +88,7 @@ impl<T: Copy> Log<T> {
     /// Drops what is cached about a group that an operator has changed. Returns whether the change is news.
     pub(crate) fn group_changed(&mut self, changed: &ChangedGroup) -> bool {
         self.reports.add_changed(changed.queue);
+        self.waitlists.first_pops().forget();
         self.bounds.note_group_change(changed, None, self.jobs.last());
         let queue = self.cache.queue_by_id(changed.queue);
         let has_target = queue.is_some_and(|queue| self.cache[queue].row.options.sla().is_some());

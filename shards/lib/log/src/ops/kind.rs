@@ -101,6 +101,8 @@ pub(crate) struct PopOp {
     pub(crate) expects_nothing: bool,
     /// The store's time when the pop came. A group that it creates starts here.
     pub(crate) arrived_us: Option<i64>,
+    /// Its group's first pop of this kind, as far as the store was asked since it last waited.
+    pub(crate) earlier: crate::pops::first_pops::Earlier,
     pub(crate) first_read: FirstRead,
     /// Until when it waits for a fuller batch.
     pub(crate) linger_until_us: Option<u64>,

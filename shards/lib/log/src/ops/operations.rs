@@ -83,6 +83,8 @@ pub(crate) enum Wait {
     CreateQueue(TenantId, Arc<str>),
     CreatePartition(QueueId, Arc<str>),
     CreateGroup(QueueId, Arc<str>),
+    /// A first pop, and whether it is stored if it is missing.
+    FirstPop(queen_model::store::FirstPop, bool),
     Epochs(QueueId),
     /// The next count of a queue's pending messages.
     Count(QueueId),

@@ -5,7 +5,7 @@ use std::mem;
 use super::operations::OpKey;
 use crate::{
     meter::HashMap,
-    pops::discovery::Turns,
+    pops::{discovery::Turns, first_pops::StoredFirstPops},
     rows::{
         shrink,
         table::{PartitionSlot, QueueSlot},
@@ -38,12 +38,17 @@ pub(crate) struct Waitlists {
     /// Whether pops are answered without messages, instead of waiting.
     are_pops_paused: bool,
     turns: Turns,
+    first_pops: StoredFirstPops,
 }
 
 impl Waitlists {
     /// Whose turn it is among the queues of namespaces and tasks.
     pub(crate) fn turns(&mut self) -> &mut Turns {
         &mut self.turns
+    }
+
+    pub(crate) fn first_pops(&mut self) -> &mut StoredFirstPops {
+        &mut self.first_pops
     }
 
     pub(crate) fn pause_pops(&mut self, paused: bool) {

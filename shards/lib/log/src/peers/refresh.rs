@@ -170,6 +170,7 @@ impl<T: Copy> Log<T> {
             self.deletion_reported(id);
         }
         for row in &queues {
+            self.reports.add_found(row);
             if let Some(key) = self.cache.queue_by_id(row.id) {
                 self.row_reported(key, row);
             } else if let Some(old) = self.cache.queue(row.tenant, &row.name) {

@@ -218,7 +218,7 @@ impl<T: Copy> Log<T> {
             return Some(StepResult::Answer(Answer::Popped(pop.empty())));
         }
         (pop.discovery, pop.first_read, pop.refreshed) = (Discovery::default(), FirstRead::Done, false);
-        self.ops[key].parked = true;
+        (self.ops[key].parked, pop.earlier) = (true, Default::default());
         self.deadlines.wake_at(self.mono_us + POLL_US, key);
         Some(StepResult::Pending)
     }

@@ -7,6 +7,7 @@ pub(crate) mod attempts;
 mod claim;
 pub(crate) mod delays;
 pub(crate) mod discovery;
+pub(crate) mod first_pops;
 pub(crate) mod herd;
 pub(crate) mod leases;
 pub(crate) mod moving;

@@ -81,6 +81,7 @@ impl<T: Copy> Log<T> {
         // The next time it asks the store again what exists.
         op.absent.clear();
         op.confirmed.clear();
+        pop.earlier = Default::default();
         self.refresh.schedule(self.config.refresh_intervals_us, self.mono_us);
         if pop.groups.is_empty() || matches!(pop.request.scope, Scope::Discover { .. }) {
             pop.awaited_creation = true;

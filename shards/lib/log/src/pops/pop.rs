@@ -96,6 +96,7 @@ impl PopOp {
             page_rounds: 0,
             expects_nothing: false,
             arrived_us: None,
+            earlier: Default::default(),
             first_read: FirstRead::Pending,
             linger_until_us: None,
             refreshed: false,

@@ -9,6 +9,7 @@ use queen_model::{
     store::{Create, Load},
 };
 
+use super::first_pops::Earlier;
 use crate::{
     Log,
     groups::{
@@ -52,12 +53,12 @@ impl<T: Copy> Log<T> {
                 let queue = match self.resolve_queue(key, tenant, &queue, false) {
                     Resolution::Found(queue) => queue,
                     Resolution::Pending => return Targets::Pending,
-                    Resolution::Absent => return Targets::Absent,
+                    Resolution::Absent => return self.absent(key, pop),
                 };
                 let partition = match self.resolve_partition(key, queue, &partition, false) {
                     Resolution::Found(partition) => partition,
                     Resolution::Pending => return Targets::Pending,
-                    Resolution::Absent => return Targets::Absent,
+                    Resolution::Absent => return self.absent(key, pop),
                 };
                 if self.reread_partition(key, partition, ReadFor::Group(&pop.request.group)) {
                     return Targets::Pending;
@@ -82,6 +83,9 @@ impl<T: Copy> Log<T> {
                 if self.prepare_group(key, pop, queue) { Targets::Groups } else { Targets::Pending }
             }
             Scope::Discover { .. } => {
+                if !self.store_first_pop(key, pop) {
+                    return Targets::Pending;
+                }
                 let Some(queues) = self.discover(key, pop) else { return Targets::Pending };
                 let mut prepared = true;
                 for queue in queues {
@@ -98,6 +102,11 @@ impl<T: Copy> Log<T> {
         }
     }
 
+    /// The targets of a pop whose partition does not exist.
+    fn absent(&mut self, key: OpKey, pop: &PopOp) -> Targets {
+        if self.store_first_pop(key, pop) { Targets::Absent } else { Targets::Pending }
+    }
+
     /// Registers a pop's group on a queue, and begins its scan. Returns `false` while that is in progress.
     fn prepare_group(&mut self, key: OpKey, pop: &mut PopOp, queue: QueueSlot) -> bool {
         let Some(group) = self.resolve_group(key, queue, &pop.request.group) else { return false };
@@ -105,7 +114,12 @@ impl<T: Copy> Log<T> {
         if self.groups[group].row.is_none() {
             let group = (self.cache[queue].row.id, Arc::clone(&pop.request.group));
             let start = pop.request.start.unwrap_or(self.config.default_start);
-            self.register_group(key, group, (start, pop.arrived_us), pop.request.conflation.unwrap_or(false));
+            let since_us = match self.earlier_pop(key, pop, pop.arrived_us) {
+                Earlier::Unasked => return false,
+                Earlier::Never => pop.arrived_us,
+                Earlier::At(first_us) => Some(first_us),
+            };
+            self.register_group(key, group, (start, since_us), pop.request.conflation.unwrap_or(false));
             return false;
         }
         let skips = self.groups[group].start_us() > 0;
@@ -184,7 +198,16 @@ impl<T: Copy> Log<T> {
         if !is_new {
             return true;
         }
-        let next = match (pop.request.start.unwrap_or(self.config.default_start), known) {
+        let mut start = pop.request.start.unwrap_or(self.config.default_start);
+        if start == Start::New && row.stable() > row.log_start {
+            match self.earlier_pop(key, pop, None) {
+                Earlier::Unasked => return false,
+                Earlier::Never => {}
+                Earlier::At(first_us) => start = Start::From(first_us + 1),
+            }
+        }
+        let row = &self.cache[partition];
+        let next = match (start, known) {
             (_, CursorState::Absent { start: Some(start) }) => start,
             (Start::All, _) => row.log_start,
             // The group waited before the partition existed, so every message in it is new.

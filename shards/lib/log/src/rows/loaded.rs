@@ -211,6 +211,9 @@ impl<T: Copy> Log<T> {
     /// Caches a queue's row and its groups. If the queue was deleted and created again under this name, the old one is
     /// removed.
     pub(crate) fn put_queue(&mut self, row: &QueueRow, groups: Vec<GroupRow>) -> QueueSlot {
+        if self.cache.queue_by_id(row.id).is_none() {
+            self.reports.add_found(row);
+        }
         let (key, displaced) = self.cache.put_queue(row);
         self.cache[key].eviction_state.note_change(self.jobs.last());
         self.recount_queue(key);
@@ -352,6 +355,9 @@ impl<T: Copy> Log<T> {
                 {
                     pop.registered.push(*queue);
                 }
+            }
+            (Wait::FirstPop(first, is_stored), Created::FirstPop(earlier_us)) => {
+                self.first_pop_found(first, *is_stored, earlier_us, &waiters);
             }
             (Wait::CreatePartition(queue, _) | Wait::CreateGroup(queue, _), Created::Gone) => {
                 if let Some(queue) = self.cache.queue_by_id(*queue) {

@@ -128,6 +128,8 @@ pub struct PostgresConfig {
     pub(crate) apply_schema: bool,
     /// See [`refuse_users`](Self::refuse_users).
     pub(crate) found_users: Option<Arc<AtomicBool>>,
+    /// See [`require_standby`](Self::require_standby).
+    pub(crate) requires_standby: bool,
 }
 
 /// A server that may be the primary.
@@ -234,6 +236,11 @@ impl PostgresConfig {
         self.found_users = Some(found);
     }
 
+    /// Makes the database count as unavailable while commits do not wait for a synchronous standby.
+    pub fn require_standby(&mut self) {
+        self.requires_standby = true;
+    }
+
     /// What this broker may do to the schema. `had_schema` tells whether it has seen the schema since its start.
     pub(crate) fn apply(&self, had_schema: bool) -> Apply {
         match (self.apply_schema, had_schema) {
@@ -270,6 +277,7 @@ impl PostgresConfig {
             named_statements,
             apply_schema,
             found_users: None,
+            requires_standby: false,
         };
         parameters::apply(&mut config, parameters)?;
         Ok(config)

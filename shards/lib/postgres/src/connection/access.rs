@@ -21,6 +21,7 @@ use super::{
     search::{self, Wanted},
     session::Session,
     settings::{self, FoundSettings, MARK, RESTORED, STARTED_US},
+    standby::{self, Standby},
 };
 use crate::config::PostgresConfig;
 
@@ -65,6 +66,8 @@ pub(crate) struct Access {
     pub(crate) config: PostgresConfig,
     pub(crate) faults: Rc<Faults>,
     pub(crate) primary: Primary,
+    pub(crate) standby: Rc<Standby>,
+    outcomes: Arc<Outcomes>,
     tls: Arc<ClientConfig>,
     tier: Arc<Reader>,
     /// Whether the last attempt failed for a reason that passes by itself.
@@ -92,8 +95,17 @@ impl Access {
     /// `location` is where the primary was found last.
     pub(crate) fn new(link: &Link, location: Option<Location>) -> Self {
         let (config, tls, tier) = (link.config.clone(), Arc::clone(&link.tls), Arc::clone(&link.tier));
-        let faults = Rc::new(Faults::new(Arc::clone(&link.outcomes)));
-        Self { config, faults, primary: Primary::at(location), tls, tier, awaits_server: Cell::new(false) }
+        let (faults, outcomes) = (Rc::new(Faults::new(Arc::clone(&link.outcomes))), Arc::clone(&link.outcomes));
+        Self {
+            config,
+            faults,
+            primary: Primary::at(location),
+            standby: Rc::default(),
+            outcomes,
+            tls,
+            tier,
+            awaits_server: Cell::new(false),
+        }
     }
 
     /// Connects to the primary, wherever it is now.
@@ -155,6 +167,14 @@ impl Access {
         let mut session = Session::new(client, cut, progress, process, Rc::clone(&self.faults), prepares, begin);
         let identity = self.primary.identify(&session, found.started_us).await?;
         let restart = restarts::check(&mut session).await?;
+        if self.config.requires_standby {
+            if !standby::is_replicated_in(&session).await.map_err(|error| ConnectError::new(error.to_string()))? {
+                task.detach();
+                self.outcomes.set_replicated(false);
+                return Err(ConnectError::new(standby::MISSING));
+            }
+            session.require_standby();
+        }
         self.tier.supply().note_server(found.started_us);
         task.detach();
         Ok(Candidate { session: Rc::new(session), address, identity, restart })
@@ -171,7 +191,7 @@ impl Access {
         let Self { config, tls, .. } = self;
         let own = purpose.application_name();
         let name = config.application_name.as_ref().map_or_else(|| own.to_owned(), |name| format!("{own} ({name})"));
-        let login = Login { config, tls, address, application_name: &name, has_answered };
+        let login = Login { config, tls, address, application_name: &name, has_answered, standby: &self.standby };
         let all = config.options.with_required(mark);
         let mut choices = vec![&*all, config.options.text(), ""];
         choices.dedup();

@@ -18,6 +18,7 @@ use super::{
     silence::Progress,
     socket::{Socket, WatchedSocket},
     splice::Splicer,
+    standby::Standby,
     tls::{Connector, Encrypted},
 };
 use crate::config::{Host, PostgresConfig, SslMode, TcpConfig};
@@ -102,6 +103,8 @@ pub(crate) struct Login<'a> {
     pub(crate) application_name: &'a str,
     /// Set when the server sends anything.
     pub(crate) has_answered: &'a Rc<Cell<bool>>,
+    /// Is told of commits that stop waiting for it.
+    pub(crate) standby: &'a Rc<Standby>,
 }
 
 impl Login<'_> {
@@ -191,7 +194,12 @@ impl Login<'_> {
             }
         })?;
         let cut = Rc::new(Notify::default());
-        Ok(Dialled { client, task: rt::spawn_local(drive(connection, Rc::clone(&cut))), cut, progress })
+        Ok(Dialled {
+            client,
+            task: rt::spawn_local(drive(connection, Rc::clone(&cut), Rc::clone(self.standby))),
+            cut,
+            progress,
+        })
     }
 }
 
@@ -208,13 +216,14 @@ fn set_timeouts(stream: &TcpStream, tcp: &TcpConfig) -> io::Result<()> {
 }
 
 /// Moves the bytes of a connection until it ends or is cut.
-async fn drive(mut connection: Connection<Splicer<WatchedSocket>, Encrypted>, cut: Rc<Notify>) {
+async fn drive(mut connection: Connection<Splicer<WatchedSocket>, Encrypted>, cut: Rc<Notify>, standby: Rc<Standby>) {
     loop {
         let next =
             poll_fn(|cx| if cut.poll_wait(cx).is_ready() { Poll::Ready(None) } else { connection.poll_message(cx) });
         match next.await {
             // The server reports success next. Without the connection the commit is in doubt instead, as it should be.
             Some(Ok(AsyncMessage::Notice(notice))) if is_unreplicated_commit(&notice) => {
+                standby.note_cancelled();
                 return tracing::warn!(
                     target: LOG_TARGET,
                     "a commit has not reached the synchronous standby: {}", notice.message()

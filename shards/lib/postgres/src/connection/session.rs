@@ -11,7 +11,7 @@ use std::{
 
 use futures_util::{
     TryStreamExt,
-    future::{join3, try_join_all},
+    future::{join, join3, try_join_all},
 };
 use hashbrown::HashMap;
 use queen_coop as coop;
@@ -27,6 +27,7 @@ use super::{
     faults::{Faults, is_about_rows},
     settings::{BEGIN, SERVER_CHANGED},
     silence::{BYTES_PER_CHECK, MARK_LARGE, Progress},
+    standby,
 };
 
 /// A statement, with the types of its parameters.
@@ -131,6 +132,9 @@ pub(crate) struct Session {
     /// Whether it must not be used any more: it was cut, or it leads to the wrong server, or a prepared statement was
     /// gone or replaced. In the last case another client uses the connection too.
     is_stale: Cell<bool>,
+    /// Whether each commit is followed by a check that the server has a standby, and whether one of those has failed.
+    requires_standby: bool,
+    lacks_standby: Cell<bool>,
     /// What the server has said about that, once it was asked.
     pub(crate) system_identifier: OnceCell<Option<String>>,
     /// Limits the optimistic updates that run at once. Of those for one row, all but one have to start again.
@@ -163,6 +167,8 @@ impl Session {
             begin,
             in_transaction: Cell::new(false),
             is_stale: Cell::new(false),
+            requires_standby: false,
+            lacks_standby: Cell::new(false),
             system_identifier: OnceCell::new(),
         }
     }
@@ -183,6 +189,28 @@ impl Session {
     /// Behind a pooler, runs this statement too at the start of each transaction.
     pub(crate) fn guard_transactions(&mut self, statement: &str) {
         self.begin = self.begin.take().map(|begin| format!("{begin}; {statement}"));
+    }
+
+    /// From now on, whatever ends while the server has no synchronous standby is in doubt, as if the connection was lost.
+    pub(crate) fn require_standby(&mut self) {
+        self.requires_standby = true;
+    }
+
+    /// Sends statements that may commit, and behind them the check for the standby.
+    async fn committing<T>(
+        &self,
+        work: impl Future<Output = Result<T, tokio_postgres::Error>>,
+    ) -> Result<T, tokio_postgres::Error> {
+        if !self.requires_standby {
+            return work.await;
+        }
+        let (done, checked) = join(work, self.client.batch_execute(standby::REQUIRE)).await;
+        let done = done?;
+        if checked.as_ref().is_err_and(|error| error.as_db_error().is_some()) {
+            self.lacks_standby.set(true);
+            self.cut();
+        }
+        checked.map(|()| done)
     }
 
     /// Whether a statement waits to be prepared. One that is prepared already would overtake it.
@@ -235,13 +263,19 @@ impl Session {
             let typed: Vec<_> = parameters.iter().copied().zip(sql.types.iter().cloned()).collect();
             collect(self.client.query_typed_raw(sql.text, typed).await?).await
         };
-        let Some(begin) = self.begin.as_deref().filter(|_| !self.in_transaction.get()) else { return run.await };
-        // Each is sent when it is first polled, so all three take one round trip.
-        let (begun, rows, committed) =
-            join3(self.client.batch_execute(begin), run, self.client.batch_execute("COMMIT")).await;
-        begun?;
-        let rows = rows?;
-        committed.map(|()| rows)
+        if self.in_transaction.get() {
+            return run.await;
+        }
+        let alone = async {
+            let Some(begin) = &self.begin else { return run.await };
+            // Each is sent when it is first polled, so all three take one round trip.
+            let (begun, rows, committed) =
+                join3(self.client.batch_execute(begin), run, self.client.batch_execute("COMMIT")).await;
+            begun?;
+            let rows = rows?;
+            committed.map(|()| rows)
+        };
+        self.committing(alone).await
     }
 
     /// The prepared statement, if statements may be prepared.
@@ -360,10 +394,13 @@ impl Session {
     /// See [`QueryError`].
     pub(crate) async fn batch(&self, sql: &str) -> Result<(), QueryError> {
         let _waiting = self.progress.wait();
-        self.client.batch_execute(sql).await.map_err(|error| self.query_error(&error))
+        self.committing(self.client.batch_execute(sql)).await.map_err(|error| self.query_error(&error))
     }
 
     fn query_error(&self, error: &tokio_postgres::Error) -> QueryError {
+        if self.lacks_standby.get() {
+            return QueryError::ConnectionLost(standby::MISSING.into());
+        }
         let failure = QueryError::of(error);
         match (failure, error.as_db_error()) {
             (QueryError::Unavailable(reason) | QueryError::Rejected(reason), Some(db_error))

@@ -4,10 +4,11 @@
 //! A statement may also be silent because it is slow or waits for a lock, so the server is asked first. Its process is ended
 //! too: that may have locks, or get the statement much later. The statements of the connection fail as with any that is lost.
 
-use std::{cell::Cell, rc::Rc};
+use std::{cell::Cell, rc::Rc, time::Duration};
 
 use futures_util::future::{try_join, try_join_all};
-use tokio_postgres::types::Type;
+use queen_runtime::LogLimit;
+use tokio_postgres::{Row, types::Type};
 
 use super::{
     buffers::MessageSizes,
@@ -45,16 +46,23 @@ const END_PROCESS: Sql = Sql {
 };
 /// Ends the processes of brokers that hold up others while they wait for their own client. That client may be a connection
 /// that was cut behind a pooler, or a broker that is paused or gone.
+///
+/// Returns whether each was ended, its id, its role and this broker's. It is null for those that this role may not end, and for
+/// those whose state it may not see.
 const END_BLOCKERS: Sql = Sql {
-    text: "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
-        WHERE usename = session_user AND application_name ~ '^queen (commit|change)' AND wait_event_type = 'Client'
-        AND state_change < clock_timestamp() - CASE
-            WHEN pid IN (SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND classid = 1366648190) THEN interval '4 s'
-            ELSE interval '1 s' END
-        AND pid IN (SELECT unnest(pg_blocking_pids(pid)) FROM pg_stat_activity
-            WHERE datname = current_database() AND wait_event_type = 'Lock')",
+    text: "SELECT CASE WHEN a.state IS NOT NULL AND (NOT r.rolsuper OR current_setting('is_superuser')::bool)
+                AND (pg_has_role(r.oid, 'USAGE') OR pg_has_role('pg_signal_backend', 'USAGE'))
+            THEN pg_terminate_backend(a.pid) END, a.pid, quote_ident(r.rolname), r.rolsuper, quote_ident(current_user)
+        FROM pg_stat_activity a JOIN pg_roles r ON r.oid = a.usesysid
+        WHERE a.datname = current_database() AND a.application_name ~ '^queen (commit|change)'
+        AND (a.state IS NULL OR a.wait_event_type = 'Client' AND a.state_change < clock_timestamp() - CASE
+            WHEN a.pid IN (SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND classid = 1366648190) THEN interval '4 s'
+            ELSE interval '1 s' END)
+        AND a.pid IN (SELECT unnest(pg_blocking_pids(pid)) FROM pg_locks WHERE NOT granted)",
     types: &[],
 };
+
+static UNENDED_LOG: LogLimit = LogLimit::per(Duration::from_mins(1));
 
 /// Whether a connection gets on. Its socket and its session share this.
 #[derive(Default)]
@@ -126,13 +134,8 @@ pub(crate) async fn end_silent(watch: &Session, sessions: &[Rc<Session>]) -> Res
     let silent = Vec::from_iter(sessions.iter().filter(is_silent));
     // One round trip for all, or the watch would take itself for silent on a slow link.
     let asked = try_join_all(silent.iter().map(async |session| watch.query(&IS_WORKING, &[&session.process()]).await));
-    let (answers, ended) = try_join(asked, watch.query(&END_BLOCKERS, &[])).await?;
-    if !ended.is_empty() {
-        tracing::warn!(
-            target: LOG_TARGET,
-            "ended a transaction in PostgreSQL that held up others while its broker was silent"
-        );
-    }
+    let (answers, blockers) = try_join(asked, watch.query(&END_BLOCKERS, &[])).await?;
+    blockers.iter().try_for_each(log_blocker)?;
     for (session, rows) in silent.into_iter().zip(answers) {
         let is_idle = is_silent(&session) && !rows.first().map_or(Ok(true), |row| get(row, 0))?;
         session.progress().idle_checks.update(|checks| if is_idle { checks + 1 } else { 0 });
@@ -144,6 +147,25 @@ pub(crate) async fn end_silent(watch: &Session, sessions: &[Rc<Session>]) -> Res
             session.cut();
             watch.query(&END_PROCESS, &[&session.process()]).await?;
         }
+    }
+    Ok(())
+}
+
+/// Logs a row of [`END_BLOCKERS`].
+fn log_blocker(row: &Row) -> Result<(), QueryError> {
+    let (process, role, own): (i32, &str, &str) = (get(row, 1)?, get(row, 2)?, get(row, 4)?);
+    if get::<Option<bool>>(row, 0)?.is_some() {
+        tracing::warn!(target: LOG_TARGET, "ended a transaction in PostgreSQL that held up others while its broker was silent");
+    } else if UNENDED_LOG.admits() {
+        let remedy = match get(row, 3)? {
+            true => format!("only a superuser may, with: SELECT pg_terminate_backend({process})"),
+            false => format!("an administrator has to run: GRANT pg_read_all_stats, pg_signal_backend TO {own}"),
+        };
+        tracing::warn!(
+            target: LOG_TARGET,
+            "process {process} in PostgreSQL holds up others. It belongs to a broker that logs in as {role}, and this one may not \
+             end it if it hangs; {remedy}"
+        );
     }
     Ok(())
 }

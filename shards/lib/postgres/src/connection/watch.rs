@@ -17,7 +17,7 @@ use queen_model::health::Health;
 use queen_runtime::{self as rt, timeout};
 
 use super::{
-    access::Purpose,
+    access::{Access, Purpose},
     dial::{Address, ConnectError},
     observations::Sample,
     pool::PooledSession,
@@ -38,19 +38,24 @@ const SLOW: Duration = Duration::from_millis(500);
 const STALLED: Duration = Duration::from_millis(2500);
 
 const STATUS: Sql = Sql {
-    text: "SELECT current_setting('transaction_read_only') = 'off', current_setting('synchronous_standby_names') <> '',
+    text: concat!(
+        "SELECT current_setting('transaction_read_only') = 'off', current_setting('synchronous_standby_names') <> '',
         (extract(epoch FROM pg_conf_load_time()) * 1000000)::int8,
         (SELECT (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::int8 # c.oid::int8
                 # ((SELECT oid::int8 FROM pg_database WHERE datname = current_database()) << 31)
             FROM pg_class c WHERE c.relname = 'segment' AND c.relnamespace = to_regnamespace('queen')),
         (extract(epoch FROM clock_timestamp()) * 1000000)::int8,
-        current_setting('server_encoding') NOT IN ('UTF8', 'SQL_ASCII')",
+        current_setting('server_encoding') NOT IN ('UTF8', 'SQL_ASCII'), ",
+        standby::is_replicated!()
+    ),
     types: &[],
 };
 
 struct Status {
     can_write: bool,
     has_standby: bool,
+    /// Whether this broker's commits wait for it.
+    is_replicated: bool,
     /// When the server has read its configuration.
     configured_us: i64,
     sample: Sample,
@@ -102,6 +107,10 @@ impl Watch {
         if !status.can_write {
             return give_up(server, "the server has become read-only".into());
         }
+        server.outcomes.set_replicated(status.is_replicated);
+        if server.access.config.requires_standby && !status.is_replicated {
+            return give_up(server, standby::MISSING.into());
+        }
         server.observer.note(&status.sample);
         let was_reloaded =
             self.configured_us.replace(status.configured_us).is_some_and(|us| us != status.configured_us);
@@ -111,8 +120,11 @@ impl Watch {
                 rt::spawn_local(async move { session.batch(KEEP_COMMITS_DURABLE).await }).detach();
             }
         }
-        if status.has_standby && server.had_schema.get() && server.check_schema().is_ok() {
-            let waited = unless_slow(standby::catch_up(&session), find_successor(server)).await;
+        let Access { standby, primary, .. } = &server.access;
+        if !status.has_standby {
+            standby.note_none();
+        } else if server.had_schema.get() && server.check_schema().is_ok() {
+            let waited = unless_slow(standby.probe(&session, primary), find_successor(server)).await;
             if !matches!(waited, Either::Left(Ok(()))) {
                 server.start_recovery();
             }
@@ -160,7 +172,13 @@ async fn status(session: &Session) -> Result<Status, QueryError> {
     let row = rows.first().ok_or_else(|| QueryError::Unavailable("the server does not tell its state".into()))?;
     let (incarnation, now_us, lacks_characters) = (get(row, 3)?, get(row, 4)?, get(row, 5)?);
     let sample = Sample { incarnation, now_us, lacks_characters, asked, arrived: Instant::now() };
-    Ok(Status { can_write: get(row, 0)?, has_standby: get(row, 1)?, configured_us: get(row, 2)?, sample })
+    Ok(Status {
+        can_write: get(row, 0)?,
+        has_standby: get(row, 1)?,
+        is_replicated: get(row, 6)?,
+        configured_us: get(row, 2)?,
+        sample,
+    })
 }
 
 /// Waits for `check`. If that is slow, `remedy` runs beside it, and the first to end counts.
@@ -205,7 +223,7 @@ async fn find_successor(server: &Rc<Server>) {
             rt::sleep(INTERVAL).await;
         }
     };
-    report_if_stalled(server, "commits are waiting for a synchronous standby", search).await;
+    report_if_stalled(server, standby::WAITING, search).await;
 }
 
 /// Closes all connections and starts the recovery.

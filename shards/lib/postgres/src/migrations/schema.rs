@@ -60,6 +60,7 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_3_29.sql")),
     Migration::Additive(include_str!("schema_3_30.sql")),
     Migration::Additive(include_str!("schema_3_31.sql")),
+    Migration::Additive(include_str!("schema_3_32.sql")),
 ];
 
 /// The version that this broker writes.

@@ -13,29 +13,11 @@ use tokio_postgres::types::{ToSql, Type};
 use super::{
     groups,
     lookup::partition_by_id,
+    safe_time::{SafeTime, open_transactions},
     values::{self, Id, count, get, id, queue_columns},
 };
 use crate::connection::session::{QueryError, Session, Sql};
 
-/// The safe time: no segment with an earlier timestamp can still appear to statements that begin after this one.
-///
-/// A statement reads the time for its timestamps after its transaction began. So the limit is the start of the oldest
-/// open transaction, or now if there is none. Connections that only read do not count. If the server does not tell when
-/// a transaction began, it is no older than the statement timeout.
-///
-/// Other programs with the brokers' role, such as `pg_dump`, only count once they write. They are known by their names, unless
-/// a pooler replaces those.
-macro_rules! safe_time {
-    () => {
-        "SELECT (extract(epoch FROM least(now(), min(coalesce(a.xact_start, now() - interval '31 s')))) * 1000000)::int8
-        FROM pg_stat_activity a
-        WHERE a.datname = current_database() AND a.usename IN (session_user, current_user) AND a.pid <> pg_backend_pid()
-        AND (a.backend_xid IS NOT NULL OR a.backend_xmin IS NOT NULL AND (
-            left(a.application_name, 6) IN ('queen ', '') OR left(current_setting('application_name'), 6) <> 'queen '))
-        AND left(a.application_name, 10) NOT IN ('queen load', 'queen read')"
-    };
-}
-const SAFE: Sql = Sql { text: safe_time!(), types: &[] };
 /// Whether anything but segments has changed.
 macro_rules! has_rare_changes {
     () => {
@@ -45,14 +27,14 @@ macro_rules! has_rare_changes {
             OR EXISTS (SELECT FROM queen.group_change WHERE changed_us >= $1)"
     };
 }
-/// Returns the present time and the safe time. The latter is null if nothing has changed since a recent horizon.
+/// Returns the present time and the open transactions. Those are null if nothing has changed since a recent horizon.
 const PROBE: Sql = Sql {
     text: concat!(
         "SELECT now_us, CASE WHEN $1 NOT BETWEEN now_us - $2 AND now_us
             OR (SELECT stamp_us FROM queen.segment WHERE stamp_us >= $1 ORDER BY stamp_us DESC LIMIT 1) IS NOT NULL OR ",
         has_rare_changes!(),
         " THEN (",
-        safe_time!(),
+        open_transactions!(),
         ") END
         FROM (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS now_us) clock"
     ),
@@ -90,17 +72,17 @@ const DROPPED_PARTITIONS: Sql = Sql {
     types: &[Type::INT8, Type::INT8],
 };
 
-/// Reads the safe time.
-pub(crate) async fn safe_us(session: &Session) -> Result<i64, QueryError> {
-    session.query(&SAFE, &[]).await?.first().map_or(Ok(0), |row| get(row, 0))
-}
-
 /// Loads what has changed at or after this time.
-pub(crate) async fn since(session: &Session, since_us: i64, limit: u32) -> Result<Loaded, QueryError> {
+pub(crate) async fn since(session: &Session, safe: &SafeTime, since_us: i64, limit: u32) -> Result<Loaded, QueryError> {
+    let before = safe.last_look();
     let since: [&(dyn ToSql + Sync); 2] = [&since_us, &i64::from(limit)];
     let [probed, of_partitions] =
         session.queries_in_order([(&PROBE, &[&since_us, &HORIZON_LAG_MAX_US]), (&CHANGED_PARTITIONS, &since)]).await?;
-    let (now_us, safe_us): (i64, Option<i64>) = (get(&probed[0], 0)?, get(&probed[0], 1)?);
+    let now_us = get(&probed[0], 0)?;
+    let safe_us = match get::<Option<Vec<i64>>>(&probed[0], 1)? {
+        Some(open) => safe.of(session, &before, &open).await,
+        None => since_us,
+    };
     let (mut partitions, mut has_others) = (Vec::with_capacity(of_partitions.len()), false);
     for row in of_partitions {
         rt::yield_if_spent().await;
@@ -145,5 +127,5 @@ pub(crate) async fn since(session: &Session, since_us: i64, limit: u32) -> Resul
             groups.push(groups::changed_group(&row)?);
         }
     }
-    Ok(Loaded::Changed { now_us, safe_us: safe_us.unwrap_or(since_us), partitions, starts, queues, dropped, groups })
+    Ok(Loaded::Changed { now_us, safe_us, partitions, starts, queues, dropped, groups })
 }

@@ -108,6 +108,7 @@ pub(crate) async fn create(session: &Session, creates: &[Create]) -> Result<Vec<
     let queues = queues(session, creates).await?;
     let partitions = partitions(session, creates).await?;
     let groups = groups(session, creates).await?;
+    let mut first_pops = super::first_pops::find_or_store(session, creates).await?.into_iter();
     let created = creates.iter().map(|create| match create {
         Create::Queue { tenant, name, .. } => queues
             .get(&(*tenant, Arc::clone(name)))
@@ -120,6 +121,7 @@ pub(crate) async fn create(session: &Session, creates: &[Create]) -> Result<Vec<
             let created = groups.get(&(*queue, Arc::clone(group))).cloned();
             created.map_or(Created::Gone, |(row, is_new)| Created::Group { row, is_new })
         }
+        Create::FirstPop(..) => Created::FirstPop(first_pops.next().flatten()),
     });
     Ok(created.collect())
 }

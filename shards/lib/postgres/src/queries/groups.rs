@@ -386,6 +386,9 @@ impl Run<ChangeCursors<'_>> for Session {
                 seek(self, *queue, (*tenant, group), partition.as_deref(), *to).await?
             }
             GroupAction::Delete { registration } => {
+                if step.after.is_none() {
+                    super::first_pops::forget(self, &step.change).await?;
+                }
                 let is_queue_mode = &**group == QUEUE_MODE;
                 // Before the brokers hear of the deletion, which makes them note their next pop.
                 if is_queue_mode {

@@ -22,7 +22,7 @@ use tokio_postgres::{
 };
 
 use super::{
-    aborted, changes, kafka_groups, keys,
+    aborted, kafka_groups, keys,
     lookup::{group_by_name, partition_by_name, queue_by_id, queue_by_name, with_owners},
     values,
     values::{
@@ -283,7 +283,7 @@ pub(crate) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
         Load::Receipt(tenant, receipt) => keys::has_receipt(session, *tenant, *receipt).await?,
         Load::Timers(load) => Loaded::Timers(super::timers::load(session, load).await?),
         Load::Clock => Loaded::Clock(session.run(&ReadClock).await?),
-        Load::Changed { since_us, limit } => changes::since(session, *since_us, *limit).await?,
+        Load::Changed { .. } => unreachable!("it needs the safe time, which the server has"),
     })
 }
 

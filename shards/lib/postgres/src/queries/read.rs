@@ -31,7 +31,7 @@ use tokio_postgres::{Row, types::Type};
 use super::{
     Db,
     allowed::{allowed_queues, is_allowed},
-    changes, load,
+    load,
     lookup::{group_by_name, is_hidden_from_group, offset_at_time, partitions_of, queues_of},
     values,
     values::{Id, count, get, id, partition_columns, partition_from, queue_columns, text},
@@ -279,7 +279,8 @@ impl Run<ListLags> for Db<'_> {
 
 impl Run<ListChanged> for Db<'_> {
     async fn run(&self, ListChanged { tenant, entries }: &ListChanged) -> Result<ChangedPartitions, QueryError> {
-        let mut found = ChangedPartitions { safe_us: changes::safe_us(self.session).await? - 1, entries: Vec::new() };
+        let mut found =
+            ChangedPartitions { safe_us: self.server.safe_time.read(self.session).await? - 1, entries: Vec::new() };
         for entry in entries {
             found.entries.push(changed(self.session, *tenant, entry).await?);
         }

@@ -213,6 +213,17 @@ impl<H: Host> Router<H> {
         }
     }
 
+    /// Delivers a new one without an ack, so that its publisher sends it again.
+    pub fn publish_unacked(&mut self, submission: &Submission, now_ms: u64) {
+        self.now_ms = now_ms;
+        let Submission { tenant, link, message, received, .. } = submission;
+        if let Ok(Frame::Publication(publication)) = Frame::read_again(message) {
+            let peer = self.links.get(link).map(|link| link.peer);
+            let origin = Origin { peer, publisher: None, tenant, is_stored: false, received: *received };
+            self.deliver(&origin, &publication, message, None);
+        }
+    }
+
     /// Delivers a message that was pushed to an ephemeral queue. The caller has written its `frame`, which may take long.
     pub fn pushed(&mut self, tenant: &Arc<str>, publication: &Publication<'_>, frame: &Bytes, now_ms: u64) {
         self.now_ms = now_ms;

@@ -21,6 +21,7 @@ pub(crate) mod reader;
 mod recycled;
 mod replace;
 mod rewrite;
+pub(crate) mod row_sum;
 mod shrinker;
 pub(crate) mod spares;
 pub(crate) mod start;

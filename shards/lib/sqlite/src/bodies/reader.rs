@@ -20,13 +20,14 @@ use rustix::{
     io::{Errno, pread},
 };
 
-use super::{cold::ColdReader, open_files::OpenFiles};
+use super::{cold::ColdReader, open_files::OpenFiles, row_sum};
 use crate::{disk::steps::COPY_BYTES, queries::columns, sql::Sql};
 
 const LOG_TARGET: &str = "queen_store::sqlite::bodies::reader";
 
 /// The columns of [`StoredRow::of`].
-pub(crate) const SEGMENT: &str = "partition_id, base, next, stamp_us, hashes, data, holder, bytes";
+pub(crate) const SEGMENT: &str =
+    "partition_id, base, next, stamp_us, hashes, data, holder, bytes, body_sum, body_revision";
 
 /// A buffer of more than this is allocated only after a look at the file's size, since a row may be damaged too.
 const TRUSTED_BYTES_MAX: u64 = 4 << 20;
@@ -55,13 +56,18 @@ pub(crate) struct StoredRow {
 impl StoredRow {
     /// From a row that begins with [`SEGMENT`].
     pub(crate) fn of(row: &Row<'_>) -> Result<Self> {
-        let segment = columns::segment(row)?;
+        let mut segment = columns::segment(row)?;
         let (location, place) = match (row.get::<_, Option<i64>>(6)?, row.get::<_, Option<i64>>(7)?) {
             (Some(holder @ ..0), Some(bytes)) => (None, ObjectExtent::of(holder, bytes, &segment.data)),
             (Some(holder), Some(bytes)) => {
                 (Location::of(holder.cast_unsigned(), bytes.cast_unsigned(), &segment.data), None)
             }
-            _ => (None, None),
+            _ => {
+                if row_sum::is_wrong(&segment, row.get(8)?, row.get(9)?) {
+                    row_sum::withhold(&mut segment);
+                }
+                (None, None)
+            }
         };
         Ok(Self { row: segment, location, place, damage: None })
     }

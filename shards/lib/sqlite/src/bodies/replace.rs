@@ -105,7 +105,8 @@ fn change_rows(
         let place = if may_lie_apart(&row.data) { places.next() } else { None };
         let data = place.map_or_else(|| row.data.contiguous(), |place| Cow::Borrowed(&place.reference[..]));
         let sql = "UPDATE segment SET data = ?3, holder = ?4, bytes = ?5, hashes = coalesce(?6, hashes),
-                time_max_ms = coalesce(?7, time_max_ms), body_revision = coalesce(body_revision, 0) + 1
+                time_max_ms = coalesce(?7, time_max_ms), body_revision = coalesce(body_revision, 0) + 1,
+                body_sum = (coalesce(body_revision, 0) + 1) << 32 | ?8
             WHERE partition_id = ?1 AND base = ?2";
         connection.change(
             sql,
@@ -117,6 +118,7 @@ fn change_rows(
                 place.map(|place| place.bytes.cast_signed()),
                 row.contents.as_ref().map(|contents| &contents.hashes),
                 row.contents.as_ref().map(|contents| contents.time_max_ms),
+                place.is_none().then(|| super::row_sum::of(&data)),
             ],
         )?;
     }

@@ -131,9 +131,13 @@ impl Guard {
     /// Gives the row new `data`, and a new holder with the body's size or none, unless the row has changed.
     fn change_row(&self, connection: &Connection, data: &[u8], apart: Option<(u64, u64)>) -> rusqlite::Result<()> {
         let (holder, bytes) = apart.map(|(holder, bytes)| (holder.cast_signed(), bytes.cast_signed())).unzip();
+        let sum = apart.is_none().then(|| super::row_sum::of(data));
         let sql =
-            "UPDATE segment SET data = ?4, holder = ?5, bytes = ?6 WHERE rowid = ?1 AND mark = ?2 AND holder = ?3";
-        connection.change(sql, params![self.rowid, self.mark, self.holder.cast_signed(), data, holder, bytes]).map(drop)
+            "UPDATE segment SET data = ?4, holder = ?5, bytes = ?6, body_sum = coalesce(body_revision, 0) << 32 | ?7
+            WHERE rowid = ?1 AND mark = ?2 AND holder = ?3";
+        connection
+            .change(sql, params![self.rowid, self.mark, self.holder.cast_signed(), data, holder, bytes, sum])
+            .map(drop)
     }
 }
 

@@ -364,7 +364,9 @@ fn spare_pages(job: &Job) -> u64 {
         }
         Job::Log(Work::Commit(_)) => true,
         Job::Log(Work::Bundles(bundles)) => bundles.iter().any(adds_data_for_clients),
-        Job::Log(Work::Create(creates)) => creates.iter().any(|create| !matches!(create, Create::Group { .. })),
+        Job::Log(Work::Create(creates)) => {
+            creates.iter().any(|create| !matches!(create, Create::Group { .. } | Create::FirstPop(..)))
+        }
         // Kafka's consumers cannot read a queue with named partitions before that is stored.
         Job::Log(Work::Admin(Admin::Configure { must_exist: true, patch, .. })) => patch.topic.indexing.is_none(),
         Job::Log(Work::Admin(Admin::Configure { .. } | Admin::Trace(_))) | Job::Write(AnyWrite::Declare(_)) => true,

@@ -96,6 +96,10 @@ pub(crate) const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_5_31.sql")),
     // 5.32: leases per message.
     Migration::Additive(include_str!("schema_5_32.sql")),
+    // 5.33: groups' first pops.
+    Migration::Additive(include_str!("schema_5_33.sql")),
+    // 5.34: checksums of bodies in rows.
+    Migration::Additive(include_str!("schema_5_34.sql")),
 ];
 
 /// The version that this broker writes.

@@ -13,6 +13,7 @@ use queen_model::{
 use rusqlite::{Connection, Result, params};
 
 use super::{aborted, columns, large_spans};
+use crate::bodies::row_sum;
 use crate::{bodies::file::FileExtent, sql::Sql};
 
 /// Writes those parts of a batch that find the rows they expect. `places` tells which bodies lie in files, in the order
@@ -109,26 +110,37 @@ pub(crate) fn append(
     }
     let data = place.map_or_else(|| append.data.contiguous(), |place| Cow::Borrowed(&place.reference[..]));
     coop::spend_bytes(data.len());
-    let sql = "INSERT INTO segment
-        (partition_id, base, next, stamp_us, ahead_us, mark, hashes, data, tail, time_max_ms, holder, bytes)
-        VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12)";
-    connection.change(
-        sql,
-        params![
-            append.partition.0,
-            append.base.cast_signed(),
-            append.next.cast_signed(),
-            stamp_us,
-            append.ahead_us,
-            append.mark,
-            append.hashes,
-            &*data,
-            append.tail,
-            append.time_max_ms,
-            place.map(|place| place.holder.cast_signed()),
-            place.map(|place| place.bytes.cast_signed())
-        ],
-    )?;
+    let row = params![
+        append.partition.0,
+        append.base.cast_signed(),
+        append.next.cast_signed(),
+        stamp_us,
+        append.ahead_us,
+        append.mark,
+        append.hashes,
+        &*data,
+        append.tail,
+        append.time_max_ms,
+        place.map(|place| place.holder.cast_signed()),
+        place.map(|place| place.bytes.cast_signed()),
+        place.is_none().then(|| row_sum::of(&data))
+    ];
+    macro_rules! insert {
+        ($column:literal, $value:literal) => {
+            concat!(
+                "INSERT INTO segment (partition_id, base, next, stamp_us, ahead_us, mark, hashes, data, tail, time_max_ms, holder, bytes",
+                $column,
+                ") VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12",
+                $value,
+                ")"
+            )
+        };
+    }
+    if row_sum::is_in(connection)? {
+        connection.change(insert!(", body_sum", ", ?13"), row)?;
+    } else {
+        connection.change(insert!("", ""), &row[..12])?;
+    }
     if let Some(visibility) = append.visibility {
         let [base, stable, data_end, aborted_end] =
             [append.base, visibility.stable, visibility.data_end, visibility.aborted_end].map(u64::cast_signed);

@@ -4,7 +4,7 @@ use queen_ids::TenantId;
 use queen_model::{
     id::{QueueId, Uuid},
     options::QueueOptions,
-    store::{Create, Created},
+    store::{Create, Created, FirstPop},
 };
 use queen_storage::options_text;
 use rusqlite::{Connection, Error, Result, params};
@@ -36,7 +36,24 @@ pub(crate) fn create(connection: &Connection, create: &Create, now_us: i64) -> R
             let row = registration(connection, *queue, group)?;
             Ok(row.map_or(Created::Gone, |row| Created::Group { row, is_new: made > 0 }))
         }
+        Create::FirstPop(first, at_us) => first_pop(connection, first, *at_us, now_us).map(Created::FirstPop),
     }
+}
+
+/// Returns the time of an earlier one.
+fn first_pop(connection: &Connection, first: &FirstPop, at_us: Option<i64>, now_us: i64) -> Result<Option<i64>> {
+    let FirstPop { tenant: TenantId(tenant), group, queue, scope } = first;
+    let sql = "SELECT first_us FROM first_pop WHERE tenant = ?1 AND group_name = ?2 AND scope = ?3";
+    let earlier_us = connection.first(sql, params![tenant, group, scope], |row| row.get(0))?;
+    let Some(at_us) = at_us else { return Ok(earlier_us) };
+    let sql = "INSERT INTO first_pop (tenant, group_name, scope, queue, first_us, seen_us) VALUES (?1, ?2, ?3, ?4, min(?5, ?6), ?6)
+        ON CONFLICT DO UPDATE SET seen_us = ?6 WHERE seen_us < ?6 - ?7";
+    connection.change(sql, params![tenant, group, scope, queue, at_us, now_us, FirstPop::RENEWED_AFTER_US])?;
+    if earlier_us.is_none() {
+        let sql = "DELETE FROM first_pop WHERE rowid IN (SELECT rowid FROM first_pop WHERE seen_us < ?1 LIMIT 4)";
+        connection.change(sql, [now_us - FirstPop::KEPT_US])?;
+    }
+    Ok(earlier_us)
 }
 
 /// A queue to be created.

@@ -198,6 +198,11 @@ impl Run<ChangeCursors<'_>> for File<'_> {
         let queues = connection.all(&sql, params![tenant.0, queue, step.after, step.limit], |row| {
             Ok((columns::id(row, 0)?, columns::text(row, 1)?))
         })?;
+        if matches!(action, GroupAction::Delete { .. }) && step.after.is_none() {
+            let sql =
+                "DELETE FROM first_pop WHERE tenant = ?1 AND group_name = ?2 AND (?3 IS NULL OR queue IN (?3, ''))";
+            connection.change(sql, params![tenant.0, group, queue])?;
+        }
         let is_full = queues.len() == step.limit as usize && queue.is_none();
         let next = queues.last().filter(|_| is_full).map(|(_, name)| Arc::clone(name));
         let mut changed = GroupChanged { next, ..GroupChanged::default() };

@@ -100,7 +100,7 @@ fn row_from(
                 SELECT s.rowid FROM segment s WHERE s.partition_id = ?1 AND s.next > {LOG_START} {rule} LIMIT 1)"
         ))
     };
-    let segment = |row: &Row<'_>| Ok((StoredRow::of(row)?, row.get(8)?, columns::count(row, 9)?));
+    let segment = |row: &Row<'_>| Ok((StoredRow::of(row)?, row.get(10)?, columns::count(row, 11)?));
     let base = base.cast_signed();
     match target {
         TimeTarget::From(time_ms) => first_kept(&format!(

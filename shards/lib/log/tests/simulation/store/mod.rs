@@ -46,6 +46,7 @@ type Key = (PartitionId, Arc<str>);
 pub struct Store {
     pub queues: BTreeMap<QueueId, QueueRow>,
     groups: BTreeMap<(QueueId, Arc<str>), GroupRow>,
+    first_pops: Vec<(queen_model::store::FirstPop, i64)>,
     pub partitions: BTreeMap<PartitionId, PartitionRow>,
     pub segments: BTreeMap<(PartitionId, u64), SegmentRow>,
     /// The [mark](queen_model::store::Append::mark) of each segment.
@@ -659,6 +660,12 @@ impl Store {
                 });
                 Created::Group { row: row.clone(), is_new }
             }
+            Create::FirstPop(first, at_us) => {
+                let earlier_us = self.first_pops.iter().find(|(known, _)| known == first).map(|(_, at_us)| *at_us);
+                self.first_pops
+                    .extend(at_us.filter(|_| earlier_us.is_none()).map(|at_us| (first.clone(), at_us.min(now_us))));
+                Created::FirstPop(earlier_us)
+            }
         }
     }
 
@@ -787,6 +794,10 @@ impl Store {
 
     fn change_group(&mut self, step: &GroupStep, now_us: i64) -> GroupChanged {
         let GroupChange { tenant, group, queue, action } = &step.change;
+        if matches!(action, GroupAction::Delete { .. }) && step.after.is_none() {
+            let is_elsewhere = |of: &str| !of.is_empty() && queue.as_deref().is_some_and(|queue| queue != of);
+            self.first_pops.retain(|(first, _)| first.group != *group || is_elsewhere(&first.queue));
+        }
         let is_meant = |row: &&QueueRow| match queue {
             Some(name) => row.name == *name,
             None => step.after.as_ref().is_none_or(|after| row.name > *after),

@@ -14,7 +14,7 @@ use crate::{
         BackupError, Step, cannot, checksum,
         files::Bodies,
         open_if_exists,
-        rows::{LIVE_SEGMENTS, is_damaged},
+        rows::{is_damaged, live_segments},
     },
     bodies::holders::{self, State},
     error::SqliteError,
@@ -131,7 +131,7 @@ pub(super) fn contents(
 fn of_database(connection: &Connection, keys: &KeyRing) -> rusqlite::Result<Contents> {
     let mut contents = Contents { schema: identity(connection)?.1, ..Contents::default() };
     contents.queues = connection.query_row("SELECT count(*) FROM queue", [], |row| columns::count(row, 0))?;
-    let mut segments = connection.prepare(LIVE_SEGMENTS)?;
+    let mut segments = connection.prepare(&live_segments(connection)?)?;
     let (mut rows, mut packer) = (segments.query([])?, Packer::default());
     while let Some(row) = rows.next()? {
         let start = columns::count(row, 1)?.max(columns::count(row, 6)?);

@@ -1,0 +1,110 @@
+//! Where a named group starts in queues and partitions that did not exist at its first pop.
+//!
+//! A pop by namespace, task or partition cannot register its group on those. So the store keeps the time of the first such pop,
+//! and the group gets all that was pushed from then on, at whichever broker it pops next.
+
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
+use queen_model::{
+    request::PopRequest,
+    row::QUEUE_MODE,
+    store::{Create, FirstPop},
+};
+
+use crate::{
+    Log,
+    meter::HashMap,
+    ops::{
+        kind::{Kind, PopOp},
+        operations::{OpKey, Wait},
+    },
+};
+
+/// For how long a first pop counts as stored. Its group may be deleted at another broker.
+const TRUSTED_US: u64 = 60_000_000;
+
+/// Maximum number of first pops that are remembered.
+const KNOWN_MAX: usize = 8192;
+
+/// The hashes of the first pops that the store has, and until when that counts.
+#[derive(Debug, Default)]
+pub(crate) struct StoredFirstPops(HashMap<u64, u64>);
+
+impl StoredFirstPops {
+    pub(crate) fn forget(&mut self) {
+        self.0.clear();
+    }
+}
+
+fn hash(first: &FirstPop) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(first)
+}
+
+/// Queue mode needs none, because it starts at the oldest message.
+fn first_pop_of(PopRequest { tenant, group, scope, .. }: &PopRequest) -> Option<FirstPop> {
+    FirstPop::of(*tenant, group, scope).filter(|_| &**group != QUEUE_MODE)
+}
+
+/// What a pop knows about its group's first one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Earlier {
+    #[default]
+    Unasked,
+    /// There was none, and this one is not stored either.
+    Never,
+    At(i64),
+}
+
+impl<T: Copy> Log<T> {
+    /// Makes sure that the store has a first pop like this one. Returns `false` while that is in progress.
+    pub(crate) fn store_first_pop(&mut self, key: OpKey, pop: &PopOp) -> bool {
+        let Some(first) = first_pop_of(&pop.request) else { return true };
+        let is_stored =
+            self.waitlists.first_pops().0.get(&hash(&first)).is_some_and(|until_us| self.mono_us < *until_us);
+        if !is_stored && pop.earlier == Earlier::Unasked {
+            self.ask_first_pop(key, first, pop.arrived_us);
+            return false;
+        }
+        true
+    }
+
+    /// Whether the group has popped like this before. If not, the first pop is stored with `at_us`, if that is given.
+    /// It is [`Earlier::Unasked`] while the pop has to wait.
+    pub(crate) fn earlier_pop(&mut self, key: OpKey, pop: &PopOp, at_us: Option<i64>) -> Earlier {
+        let Some(first) = first_pop_of(&pop.request) else { return Earlier::Never };
+        if pop.earlier == Earlier::Unasked {
+            self.ask_first_pop(key, first, at_us);
+        }
+        pop.earlier
+    }
+
+    fn ask_first_pop(&mut self, key: OpKey, first: FirstPop, at_us: Option<i64>) {
+        let wait = Wait::FirstPop(first.clone(), at_us.is_some());
+        if self.ops.wait(key, wait.clone()) {
+            self.jobs.queue_create(self.ops[key].class, wait, Create::FirstPop(first, at_us));
+        }
+    }
+
+    /// Hands the store's answer to the pops that wait for it.
+    pub(crate) fn first_pop_found(
+        &mut self,
+        first: &FirstPop,
+        is_stored: bool,
+        earlier_us: Option<i64>,
+        waiters: &[OpKey],
+    ) {
+        let known = &mut self.waitlists.first_pops().0;
+        if known.len() >= KNOWN_MAX {
+            known.clear();
+        }
+        known.extend(is_stored.then(|| (hash(first), self.mono_us + TRUSTED_US)));
+        for &key in waiters {
+            let Some(op) = self.ops.get_mut(key) else { continue };
+            // What it has not found may have been created meanwhile.
+            op.absent.clear();
+            if let Kind::Pop(pop) = &mut op.kind {
+                pop.earlier = earlier_us.or(pop.arrived_us.filter(|_| is_stored)).map_or(Earlier::Never, Earlier::At);
+            }
+        }
+    }
+}
