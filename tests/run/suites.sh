@@ -80,7 +80,7 @@ rest_jobs() {
     for file in tests/python/test_*.py tests/python/*/test_*.py; do
         if is_wanted "$file"; then files+=("$file"); fi
     done
-    if ((${#files[@]} > 0)); then job "tests/python" python_tests -vv -rfEs -n 4 -m "not full" "${files[@]}"; fi
+    if ((${#files[@]} > 0)); then job "tests/python" python_tests -vv -rfEs -n 5 -m "not full" "${files[@]}"; fi
     rust_jobs rest
     wanted_job tests/durability/ "durable queues on PostgreSQL, killed under load" durability kill --store postgres --rounds 10
     wanted_job tests/durability/ "durable queues with connections that are cut" durability terminate --cuts 50
