@@ -2,8 +2,9 @@
 //!
 //! Every producer numbers the messages of each of its keys (partitions) from 0. For each such sequence and each
 //! consumer group that reads it, the [`Ledger`] has a window: a bitmap of the numbers that are still open. Messages
-//! that a broker refused, or may have lost with a connection, are unconfirmed: they may arrive or not. Consumers on
-//! several executors report to one ledger. Each window has a lock of its own, so they hardly ever wait for each other.
+//! that a broker refused, or may have lost with a connection, are unconfirmed: they may arrive or not. Those in a
+//! broker's spool are buffered: they have to arrive, but may take long. Consumers on several executors report to one
+//! ledger. Each window has a lock of its own, so they hardly ever wait for each other.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -16,7 +17,7 @@ use std::{
 
 use crate::outcome::Findings;
 
-/// The longest window, in words of 64 numbers: 1,048,576 messages, 256 KiB. A message that falls further behind the
+/// The longest window, in words of 64 numbers: 1,048,576 messages, 384 KiB. A message that falls further behind the
 /// newest one counts as lost until it arrives.
 const WORDS_MAX: usize = 16 * 1024;
 
@@ -51,6 +52,7 @@ struct Window {
 struct Word {
     arrived: u64,
     unconfirmed: u64,
+    buffered: u64,
 }
 
 impl Window {
@@ -90,6 +92,13 @@ impl Window {
         if (word.arrived | word.unconfirmed) & bit == 0 {
             word.unconfirmed |= bit;
             self.resolved += 1;
+        }
+    }
+
+    fn mark_buffered(&mut self, number: u64) {
+        if number >= self.base {
+            let (word, bit) = self.word(number);
+            word.buffered |= bit;
         }
     }
 
@@ -258,6 +267,21 @@ impl Ledger {
             let mut window = self.window(window);
             (first..first + count).for_each(|number| window.mark_unconfirmed(number));
         }
+    }
+
+    /// Records that messages went to the broker's spool.
+    pub fn mark_buffered(&self, producer: usize, key: usize, numbers: Range<u64>) {
+        for window in (producer * self.keys + key..self.windows.len()).step_by(self.sequences) {
+            let mut window = self.window(window);
+            numbers.clone().for_each(|number| window.mark_buffered(number));
+        }
+    }
+
+    /// How many of the [missing](Self::missing) messages went to the spool.
+    #[must_use]
+    pub fn still_buffered(&self) -> u64 {
+        let of_word = |word: &Word| u64::from((word.buffered & !(word.arrived | word.unconfirmed)).count_ones());
+        (0..self.windows.len()).map(|at| self.window(at).words.iter().map(of_word).sum::<u64>()).sum()
     }
 
     /// Records that messages are sent again. With `may_repeat`, they may arrive more than once.

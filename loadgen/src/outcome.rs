@@ -41,6 +41,19 @@ pub struct Outcome {
     /// | `short_push` | the broker accepted a different number of messages than a push had |
     /// | `wrong_reply`, `no_reply_to`, `no_lease`, `unexpected_message` | an answer of the wrong kind |
     pub errors: BTreeMap<String, u64>,
+    /// Requests that failed before the measured part, by cause as in `errors`.
+    pub warmup_errors: BTreeMap<String, u64>,
+    /// What the brokers have said about these causes. It also has causes that cost no request, such as a connection that
+    /// one broker refused and the next one took.
+    pub reasons: BTreeMap<String, Vec<String>>,
+    /// Messages that went to a broker's spool, over the whole run.
+    pub buffered: u64,
+    /// Those of them that had not come out of it when the run gave up. They are not in `findings`.
+    pub still_buffered: u64,
+    /// Whether the run gave up on its missing messages although the broker had not said that it has no more.
+    pub ended_in_silence: bool,
+    /// The figures of each of the [plan's brokers](crate::Plan::brokers). Empty if there is only one.
+    pub brokers: Vec<BrokerOutcome>,
     /// The result of the checks over the whole run, including the warm-up and the wait for the last messages.
     pub findings: Findings,
     /// Latencies of the measured part in nanoseconds, from 1 µs to 10 minutes with three significant digits.
@@ -51,6 +64,20 @@ pub struct Outcome {
     pub interrupted: bool,
     /// Which of its queues could not be removed, and why.
     pub left_behind: Option<String>,
+}
+
+/// What the connections to one broker have measured.
+#[derive(Clone, Debug)]
+pub struct BrokerOutcome {
+    /// Requests that failed there.
+    pub errors: u64,
+    /// Requests that failed there and were sent again.
+    pub retries: u64,
+    /// The latencies that ended there, in nanoseconds with two significant digits. They include the time that a message
+    /// has spent at another broker.
+    pub latency_ns: Histogram<u64>,
+    /// How long it took to answer pushes and acks, from when they were sent.
+    pub response_ns: Histogram<u64>,
 }
 
 /// A time in which a partition had something due and got no service.

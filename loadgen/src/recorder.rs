@@ -8,12 +8,12 @@ use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use hdrhistogram::Histogram;
 
-use crate::outcome::{Second, Strain};
+use crate::outcome::{BrokerOutcome, Second, Strain};
 
 /// The range of latencies that are recorded: 1 µs to 10 minutes. Others count as the nearest end.
 const LATENCY_NS: Range<u64> = 1_000..600_000_000_000;
 
-/// Significant digits of the percentiles: of the whole run, and of a second, of which there may be many.
+/// Significant digits of the percentiles: of the whole run, and of a second or a broker, of which there may be many.
 const DIGITS: u8 = 3;
 const SECOND_DIGITS: u8 = 2;
 
@@ -75,6 +75,12 @@ impl Slice {
     }
 }
 
+impl Default for BrokerOutcome {
+    fn default() -> Self {
+        Self { errors: 0, retries: 0, latency_ns: with_digits(SECOND_DIGITS), response_ns: with_digits(SECOND_DIGITS) }
+    }
+}
+
 /// Totals of the measured part so far.
 #[derive(Clone, Debug)]
 pub struct Totals {
@@ -92,8 +98,14 @@ pub struct Totals {
     pub retries: BTreeMap<String, u64>,
     /// Failures by error code.
     pub errors: BTreeMap<String, u64>,
+    /// Failures before the measured part, by error code.
+    pub warmup_errors: BTreeMap<String, u64>,
+    /// Messages that went to a spool, also before the measured part.
+    pub buffered: u64,
     /// Latencies in nanoseconds.
     pub latency_ns: Histogram<u64>,
+    /// See [`Outcome::brokers`](crate::Outcome::brokers).
+    pub brokers: Vec<BrokerOutcome>,
 }
 
 impl Default for Totals {
@@ -106,7 +118,10 @@ impl Default for Totals {
             strain: Strain::default(),
             retries: BTreeMap::new(),
             errors: BTreeMap::new(),
+            warmup_errors: BTreeMap::new(),
+            buffered: 0,
             latency_ns: histogram(),
+            brokers: Vec::new(),
         }
     }
 }
@@ -121,15 +136,26 @@ impl Totals {
         self.strain += other.strain;
         other.retries.iter().for_each(|(code, count)| add(&mut self.retries, code, *count));
         other.errors.iter().for_each(|(code, count)| add(&mut self.errors, code, *count));
+        other.warmup_errors.iter().for_each(|(code, count)| add(&mut self.warmup_errors, code, *count));
+        self.buffered += other.buffered;
+        self.brokers.resize_with(self.brokers.len().max(other.brokers.len()), BrokerOutcome::default);
+        for (own, other) in self.brokers.iter_mut().zip(&other.brokers) {
+            own.errors += other.errors;
+            own.retries += other.retries;
+            own.latency_ns.add(&other.latency_ns).expect("both have the same bounds");
+            own.response_ns.add(&other.response_ns).expect("both have the same bounds");
+        }
         self.latency_ns.add(&other.latency_ns).expect("both have the same bounds");
     }
 
     /// Copies the other totals, and reuses its own memory for that.
     pub fn set_to(&mut self, other: &Self) {
-        (self.sent, self.received) = (other.sent, other.received);
+        (self.sent, self.received, self.buffered) = (other.sent, other.received, other.buffered);
         (self.done, self.unsent, self.strain) = (other.done, other.unsent, other.strain);
         self.retries.clone_from(&other.retries);
         self.errors.clone_from(&other.errors);
+        self.warmup_errors.clone_from(&other.warmup_errors);
+        self.brokers.clone_from(&other.brokers);
         self.latency_ns.set_to(&other.latency_ns).expect("both have the same bounds");
     }
 }
@@ -150,13 +176,38 @@ pub struct Recorder {
     second: u64,
     /// When the measured part begins and ends.
     measured_ns: Range<u64>,
+    /// The broker that the next records are about, if any.
+    broker: Option<usize>,
 }
 
 impl Recorder {
     /// A recorder that counts what is due in `measured_ns`.
     #[must_use]
     pub fn new(measured_ns: Range<u64>) -> Self {
-        Self { totals: Totals::default(), slice: Slice::default(), second: 0, measured_ns }
+        Self { totals: Totals::default(), slice: Slice::default(), second: 0, measured_ns, broker: None }
+    }
+
+    /// Also keeps figures for each of so many brokers, if there are several.
+    #[must_use]
+    pub fn with_brokers(mut self, count: usize) -> Self {
+        self.totals.brokers.resize_with(if count > 1 { count } else { 0 }, BrokerOutcome::default);
+        self
+    }
+
+    /// Sets the measured part, once that is known.
+    pub fn measure(&mut self, measured_ns: Range<u64>) {
+        self.measured_ns = measured_ns;
+    }
+
+    /// Makes the following records refer to this broker, or to none.
+    pub fn select(&mut self, broker: Option<usize>) {
+        self.broker = broker;
+    }
+
+    fn at_broker(&mut self, record: impl FnOnce(&mut BrokerOutcome)) {
+        if let Some(broker) = self.broker.and_then(|broker| self.totals.brokers.get_mut(broker)) {
+            record(broker);
+        }
     }
 
     /// Ends the measured part at `end_ns`, if that is earlier than planned.
@@ -202,27 +253,37 @@ impl Recorder {
         if self.measured_ns.contains(&due_ns) {
             self.totals.received += count;
             self.slice.received += count;
+            let latency_ns = now_ns.saturating_sub(due_ns);
+            self.totals.latency_ns.saturating_record_n(latency_ns, count);
+            self.slice.latency_ns.saturating_record_n(latency_ns, count);
+            self.at_broker(|broker| broker.latency_ns.saturating_record_n(latency_ns, count));
         }
         if (self.measured_ns.start..=self.measured_ns.end).contains(&now_ns) {
             self.totals.done += count;
         }
-        self.waited(due_ns, now_ns, count);
     }
 
-    /// Records only their latency.
-    pub fn waited(&mut self, due_ns: u64, now_ns: u64, count: u64) {
-        if self.measured_ns.contains(&due_ns) {
-            let latency_ns = now_ns.saturating_sub(due_ns);
-            self.totals.latency_ns.saturating_record_n(latency_ns, count);
-            self.slice.latency_ns.saturating_record_n(latency_ns, count);
+    /// Records that a push or an ack that was sent at `sent_ns` was accepted at `now_ns`.
+    pub fn responded(&mut self, sent_ns: u64, now_ns: u64) {
+        if self.measured_ns.contains(&sent_ns) {
+            self.at_broker(|broker| broker.response_ns.saturating_record(now_ns.saturating_sub(sent_ns)));
         }
+    }
+
+    /// Records that `count` messages went to a spool.
+    pub fn buffered(&mut self, count: u64) {
+        self.totals.buffered += count;
     }
 
     /// Records that `count` requests failed at `now_ns`.
     pub fn failed(&mut self, code: &str, now_ns: u64, count: u64) {
-        if now_ns < self.measured_ns.start || count == 0 {
+        if count == 0 {
             return;
         }
+        if now_ns < self.measured_ns.start {
+            return add(&mut self.totals.warmup_errors, code, count);
+        }
+        self.at_broker(|broker| broker.errors += count);
         self.slice.errors += count;
         add(&mut self.totals.errors, code, count);
     }
@@ -231,6 +292,7 @@ impl Recorder {
     pub fn retried(&mut self, code: &str, now_ns: u64, count: u64) {
         if now_ns >= self.measured_ns.start && count > 0 {
             add(&mut self.totals.retries, code, count);
+            self.at_broker(|broker| broker.retries += count);
         }
     }
 

@@ -353,8 +353,8 @@ fn a_ramp_reports_every_rate_that_it_tried() {
     assert!(ran.stderr.contains("failed: ") && ran.stdout.contains("no rate passed\n  even at 0.1/s: "), "{ran:?}");
     let report: Value = serde_json::from_str(&loadgen.read("r.json")).unwrap();
     let steps = report["ramp"].as_array().unwrap();
-    assert_eq!(steps.len(), 2, "{steps:?}");
-    assert_eq!((&steps[1]["rate_per_s"], &steps[1]["held"]), (&0.1.into(), &false.into()));
+    assert_eq!(steps.len(), 4, "each is tried twice: {steps:?}");
+    assert_eq!((&steps[3]["rate_per_s"], &steps[3]["held"]), (&0.1.into(), &false.into()));
 }
 
 #[test]

@@ -23,7 +23,7 @@ Scenarios:
   jobs           --connections workers pop with a lease, take --work for each message, and acknowledge
 
 A scenario can also be a .toml file. Its keys have the names of the flags (scenario = \"push-pop\", rate = 1000), and
-its limits go under [limits]. Flags override the file.
+its limits go under [limits]. Flags override the file. A flag or key that the scenario does not use is named in the report.
 
 With several brokers, connections are spread over them and move on when one fails. What has failed is retried, and judged
 by what its protocol promises.
@@ -82,7 +82,8 @@ pub struct RunArgs {
     /// Reads the limits from an SLA file
     #[arg(long, value_name = "FILE")]
     pub sla: Option<PathBuf>,
-    /// Searches for the highest rate that stays within the limits: doubles --rate, then bisects
+    /// Searches for the highest rate that stays within the limits: doubles --rate, then bisects. A rate that fails is
+    /// tried twice
     #[arg(long, conflicts_with = "closed")]
     pub ramp: bool,
     /// Writes the report as JSON to this file (- for stdout)

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::unused;
 use crate::{
     Outcome, Plan,
     plan::{DriverKind, LeaseMode, Scenario},
@@ -52,13 +53,24 @@ impl Bottleneck {
     }
 
     /// What has happened, and what to do.
-    pub fn advice(self) -> &'static str {
+    pub fn advice(self, plan: &Plan) -> String {
         match self {
-            Self::Generator => "the generator was the limit: it lacked CPU time. Give it cores of its own with --cpus",
-            Self::Workers => "the workers were the limit: they were mostly busy. Raise --connections and --partitions",
+            Self::Generator => {
+                "the generator was the limit: it lacked CPU time. Give it cores of its own with --cpus".into()
+            }
+            Self::Workers => {
+                "the workers were the limit: they were mostly busy. Raise --connections and --partitions".into()
+            }
             Self::Connections => {
-                "the connections were the limit: requests waited for a free one. Raise --connections, --pairs or --depth; \
-                 if that does not help, the broker is saturated or has stalled"
+                let flags =
+                    ["connections", "pairs", "depth"].into_iter().filter(|flag| unused::why(plan, flag).is_none());
+                let flags = flags.map(|flag| format!("--{flag}")).reduce(|list, flag| format!("{list} or {flag}"));
+                format!(
+                    "the connections were the limit: requests waited for a free one. Raise {}; if that does not help, the \
+                     broker is saturated or has stalled",
+                    // Each queue has a consumer of its own.
+                    flags.as_deref().unwrap_or("--queues")
+                )
             }
         }
     }

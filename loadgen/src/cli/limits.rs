@@ -121,7 +121,13 @@ impl Limits {
         } else {
             Failure::NoMessages
         });
-        Verdict(checks.chain(no_messages).chain(self.violations(report)).collect())
+        let unchecked =
+            (report.still_buffered > 0 && !allowed_failures.contains(Check::Lost)).then_some(Failure::Count {
+                name: "buffered and not delivered: they are still in a spool, or lost",
+                count: report.still_buffered,
+                most: 0,
+            });
+        Verdict(checks.chain(unchecked).chain(no_messages).chain(self.violations(report)).collect())
     }
 
     fn violations(&self, report: &Report) -> Vec<Failure> {

@@ -3,14 +3,15 @@
 //!
 //! | modules | subject |
 //! |---|---|
-//! | `args`, `settings`, `words`, `target`, `access` | the input, and the plan that it results in |
+//! | `args`, `settings`, `words`, `target`, `access`, `unused` | the input, and the plan that it results in |
 //! | `measure`, `progress`, `server` | a run from its start to its report |
 //! | `report`, `table`, `plot`, `hgrm`, `machine`, `units`, `manual` | the output |
-//! | `limits`, `sla`, `ramp`, `bottleneck` | checks and limits |
+//! | `limits`, `sla`, `ramp`, `bottleneck`, `caveats` | checks and limits |
 
 mod access;
 mod args;
 mod bottleneck;
+mod caveats;
 mod error;
 mod hgrm;
 mod limits;
@@ -27,6 +28,7 @@ mod sla;
 mod table;
 mod target;
 mod units;
+mod unused;
 mod words;
 
 use std::{
@@ -114,12 +116,19 @@ fn run_scenario(args: RunArgs) -> Result<ExitCode, CliError> {
         settings.limits = settings.limits.over(Settings::read(path)?.limits);
     }
     let plan = settings.plan()?;
+    let mut unused = unused::of(&settings, &plan);
+    if let Some(path) = args.sla.as_deref().filter(|path| *path != Path::new(scenario)) {
+        unused.extend(unused::of_sla_file(path)?);
+    }
+    if !args.watch.quiet {
+        unused.iter().for_each(|unused| eprintln!("loadgen: {unused}"));
+    }
     let plot = args.plot.unwrap_or_else(|| PathBuf::from(format!("loadgen-{}.svg", plan.scenario.keyword())));
     let files = Files { json: args.json, hdr: args.hdr, plot };
     files.check_directories()?;
     let watch = watch(args.watch)?;
     let (limits, allowed_failures) = (&settings.limits, settings.allowed_failures());
-    let (report, latency_ns, verdict) = if args.ramp {
+    let (mut report, latency_ns, verdict) = if args.ramp {
         let Pacing::Open { rate_per_s, .. } = plan.pacing else {
             return Err(CliError::Conflict("--ramp needs an open loop: remove `closed` from the file".into()));
         };
@@ -134,6 +143,7 @@ fn run_scenario(args: RunArgs) -> Result<ExitCode, CliError> {
         let verdict = limits.verdict(&allowed_failures, &report);
         (report, latency_ns, verdict)
     };
+    report.unused = unused;
     files.write(&report, &latency_ns, &verdict)?;
     Ok(exit_code(verdict.passed(), &watch))
 }
@@ -163,7 +173,7 @@ impl Files {
             summary += &format!("plot: {}\n", self.plot.display());
         }
         summary += &ramp::conclusion(&report.ramp);
-        summary += &format!("{verdict}\n");
+        summary += &format!("{verdict}\n{}", caveats::lines(&report.caveats));
         if let Some(path) = &self.hdr {
             write(path, &hgrm::hgrm(latency_ns))?;
         }

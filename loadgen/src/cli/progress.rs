@@ -85,7 +85,8 @@ fn millis(time: Duration) -> u64 {
 fn line(snapshot: &Snapshot, duration: Duration) -> String {
     let Some(measured) = snapshot.measured else { return "warming up".into() };
     if measured >= duration {
-        return format!("{:.1} s measured, waiting for the last messages", duration.as_secs_f64());
+        let spool = if snapshot.buffered > 0 { ", also for those in a spool" } else { "" };
+        return format!("{:.1} s measured, waiting for the last messages{spool}", duration.as_secs_f64());
     }
     let elapsed_s = measured.as_secs_f64();
     let rate = if elapsed_s > 0.0 { snapshot.received.max(snapshot.sent) as f64 / elapsed_s } else { 0.0 };
@@ -114,6 +115,7 @@ mod tests {
             sent: 2000,
             received: 1990,
             errors: 1,
+            buffered: 0,
             p50_ns: 120_000,
             p99_ns: 900_000,
             p999_ns: 2_500_000,

@@ -1,4 +1,6 @@
 //! `--ramp`: searches for the highest rate that stays within the limits, by doubling and then by bisection.
+//!
+//! A rate bounds the search only if it fails twice in a row, since a single stall says little about it.
 
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
@@ -12,7 +14,7 @@ use super::{
     units,
     words::{AllowedFailures, Check},
 };
-use crate::{Plan, plan::Pacing};
+use crate::{Plan, plan::Pacing, run::RunError};
 
 /// The search ends when the highest rate that passed and the lowest that failed are within this factor.
 const PRECISION: f64 = 1.05;
@@ -30,6 +32,9 @@ pub struct RampStep {
     pub rate_per_s: f64,
     /// Whether it stayed within the limits.
     pub held: bool,
+    /// Whether it failed and was tried again. Only the next step counts for the search.
+    #[serde(default)]
+    pub repeated: bool,
     /// The failures.
     pub failures: Vec<String>,
     /// Messages done each second.
@@ -40,6 +45,12 @@ pub struct RampStep {
     pub latency_us: Latency,
     /// Set if the load generator itself was the limit.
     pub limited_by: Option<Bottleneck>,
+    /// What to do about that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub advice: Option<String>,
+    /// What its figures leave out.
+    #[serde(default)]
+    pub caveats: Vec<String>,
 }
 
 /// Determines the next rate to try from the highest one that passed and the lowest one that failed.
@@ -86,13 +97,23 @@ pub fn ramp(
     watch: &Watch,
 ) -> Result<(Report, Histogram<u64>, Verdict), CliError> {
     let mut search = Search { rate: first_per_s, passed: None, failed: None };
-    let mut steps = Vec::new();
+    let mut steps = Vec::<RampStep>::new();
     let (mut best, mut harm) = (None, Vec::new());
     // A lower bound on the rate is for the result. At a step it would send the search the wrong way.
     let step_limits = Limits { rate: None, ..limits.clone() };
     loop {
         let rate_per_s = search.rate;
-        let (report, latency_ns) = measure(&at_rate(plan, rate_per_s), watch)?;
+        let plan = &at_rate(plan, rate_per_s);
+        let (report, latency_ns) = match measure(plan, watch) {
+            // A stall can hit the preparation of a step too.
+            Err(CliError::Run(RunError::Unreachable(why)))
+                if !steps.is_empty() && watch.interrupt.signal().is_none() =>
+            {
+                eprintln!("{:>14}  not possible, and is tried again: {why}", units::rate(rate_per_s));
+                measure(plan, watch)?
+            }
+            measured => measured?,
+        };
         let stopped = report.interrupted;
         let mut verdict = step_limits.verdict(allowed_failures, &report);
         verdict.0.extend(not_reached(&report).filter(|_| !stopped));
@@ -101,13 +122,21 @@ pub fn ramp(
         harm.extend(verdict.0.iter().filter(is_harm).filter(|_| plan.driver.is_on_disk()).cloned());
         let held = verdict.passed() && !stopped;
         let failures: Vec<_> = verdict.0.iter().map(ToString::to_string).collect();
-        eprintln!("{}", step_text(rate_per_s, held, &failures, &report));
+        let is_first_try = steps.last().is_none_or(|step| !step.repeated);
+        let repeated = !held && is_first_try && watch.interrupt.signal().is_none();
         let Report { rate_per_s: reached_per_s, latency_us, limited_by, .. } = report;
-        steps.push(RampStep { rate_per_s, held, failures, reached_per_s, latency_us, limited_by });
+        let (advice, caveats) = (report.advice.clone(), report.caveats.clone());
+        let step =
+            RampStep { rate_per_s, held, repeated, failures, reached_per_s, latency_us, limited_by, advice, caveats };
+        eprintln!("{}", step_text(&step));
+        steps.push(step);
+        if repeated {
+            continue;
+        }
         // If it has kept up with so little, load is not the cause.
         let is_hopeless = !held
             && search.passed.is_none()
-            && steps.len() > 1
+            && search.failed.is_some()
             && report.due < REQUESTS_MIN * plan.batch as u64
             && not_reached(&report).is_none();
         if held || best.as_ref().is_none_or(|(_, _, verdict): &(_, _, Verdict)| !verdict.passed()) {
@@ -163,19 +192,28 @@ pub fn conclusion(steps: &[RampStep]) -> String {
         Some(step) => format!("highest rate within the limits: {}\n", units::rate(step.rate_per_s)),
         None => "no rate passed\n".to_owned(),
     };
-    if let Some(step) = steps.iter().filter(|step| !step.failures.is_empty()).min_by(by_rate) {
+    if let Some(step) = steps.iter().filter(|step| !step.repeated && !step.failures.is_empty()).min_by(by_rate) {
         let at = if passed.is_some() { "at" } else { "even at" };
         text += &format!("  {at} {}: {}\n", units::rate(step.rate_per_s), step.failures.join("; "));
-        text.extend(step.limited_by.map(|bottleneck| format!("  there {}\n", bottleneck.advice())));
+        text.extend(step.advice.iter().map(|advice| format!("  there {advice}\n")));
+    }
+    for (first, _) in steps.iter().zip(steps.iter().skip(1)).filter(|(first, second)| first.repeated && second.held) {
+        text += &format!(
+            "  only the first try failed at {}: {}\n",
+            units::rate(first.rate_per_s),
+            first.failures.join("; ")
+        );
     }
     text
 }
 
-fn step_text(rate_per_s: f64, held: bool, failures: &[String], report: &Report) -> String {
-    let latency = &report.latency_us;
+fn step_text(step: &RampStep) -> String {
+    let latency = &step.latency_us;
     let figures = format!("p50 {}, p99 {}", units::micros(latency.p50), units::micros(latency.p99));
-    let verdict = if held { "passed".into() } else { format!("failed: {}", failures.join("; ")) };
-    format!("{:>14}  {figures}  {verdict}", units::rate(rate_per_s))
+    let mut verdict = if step.held { "passed".into() } else { format!("failed: {}", step.failures.join("; ")) };
+    verdict.extend(step.caveats.iter().filter(|_| step.held).map(|caveat| format!("; {caveat}")));
+    let again = if step.repeated { "; it is tried again" } else { "" };
+    format!("{:>14}  {figures}  {verdict}{again}", units::rate(step.rate_per_s))
 }
 
 #[cfg(test)]

@@ -7,20 +7,22 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     bottleneck::Bottleneck,
+    caveats,
     error::CliError,
     machine::Machine,
     ramp::RampStep,
     server::{RunUsage, ServerUse},
+    unused::Unused,
     words::Keyword,
 };
 use crate::{
     Outcome, Plan,
-    outcome::Second as MeasuredSecond,
+    outcome::{BrokerOutcome, Second as MeasuredSecond},
     plan::{Arrivals, DriverKind, Pacing, Scenario, Size, Spread},
 };
 
-/// A report, as in its JSON file. Counts cover the measured part, except `lost`, `duplicated`, `reordered` and
-/// `corrupted`, which cover the whole run.
+/// A report, as in its JSON file. Counts cover the measured part, except `lost`, `duplicated`, `reordered`,
+/// `corrupted` and `buffered`, which cover the whole run.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Report {
     /// The keyword of the scenario.
@@ -34,6 +36,15 @@ pub struct Report {
     pub storage: String,
     /// Set if the load generator itself was the limit.
     pub limited_by: Option<Bottleneck>,
+    /// What to do about that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub advice: Option<String>,
+    /// The flags and keys that were given, but have no effect.
+    #[serde(default)]
+    pub unused: Vec<Unused>,
+    /// What the figures and the verdict leave out.
+    #[serde(default)]
+    pub caveats: Vec<String>,
     /// `open-constant`, `open-poisson` or `closed`.
     pub pacing: String,
     /// A caveat for the reader, such as that a closed loop is blind to stalls.
@@ -62,6 +73,18 @@ pub struct Report {
     /// The same, by cause.
     #[serde(default)]
     pub retries_by_kind: BTreeMap<String, u64>,
+    /// Requests that failed before the measured part, by cause.
+    #[serde(default)]
+    pub warmup_errors_by_kind: BTreeMap<String, u64>,
+    /// What the brokers have said about these causes, and about others that cost no request.
+    #[serde(default)]
+    pub reasons: BTreeMap<String, Vec<String>>,
+    /// Messages that went to a broker's spool. They count as accepted.
+    #[serde(default)]
+    pub buffered: u64,
+    /// Those of them that had not arrived when the run gave up. `lost` leaves them out.
+    #[serde(default)]
+    pub still_buffered: u64,
     /// What the protocol allows after such failures. The following counts leave it out.
     #[serde(default)]
     pub tolerated: Tolerated,
@@ -82,6 +105,9 @@ pub struct Report {
     pub requests_per_s: Option<f64>,
     /// Latencies in microseconds.
     pub latency_us: Latency,
+    /// The figures of each broker, if there are several.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub targets: Vec<TargetFigures>,
     /// The resource usage of the server; `None` if it runs on another machine, or its process is unknown.
     pub server: Option<ServerUse>,
     /// The resource usage of the PostgreSQL, if one was named.
@@ -100,6 +126,25 @@ pub struct Report {
     /// For `--ramp`: every rate that was tried, in order. The rest of the report is about the highest that passed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ramp: Vec<RampStep>,
+}
+
+/// What the connections to one broker have measured.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct TargetFigures {
+    /// The target as the user wrote it, or the address that a Kafka broker advertises.
+    pub target: String,
+    /// Its part of the report's `received`.
+    pub received: u64,
+    /// Requests that failed there.
+    pub errors: u64,
+    /// Requests that failed there, and were sent again.
+    pub retries: u64,
+    /// The latencies that ended there. They include the time that a message has spent at another broker.
+    pub latency_us: Latency,
+    /// Pushes and acks that it has accepted.
+    pub responses: u64,
+    /// How long it took for those, from when they were sent.
+    pub response_us: Latency,
 }
 
 /// Findings that a failure explains.
@@ -230,7 +275,7 @@ impl Report {
     /// The report of a run of `plan` on this machine, with the resource usage of its servers.
     pub fn new(plan: &Plan, outcome: &Outcome, usage: RunUsage) -> Self {
         let latency = &outcome.latency_ns;
-        let at = |quantile| us(latency.value_at_quantile(quantile));
+        let limited_by = Bottleneck::of(plan, outcome);
         let (findings, tolerated) = (&outcome.findings, &outcome.tolerated);
         let rate_per_s =
             if outcome.measured.is_zero() { 0.0 } else { outcome.done as f64 / outcome.measured.as_secs_f64() };
@@ -239,7 +284,10 @@ impl Report {
             driver: plan.driver.keyword().into(),
             target: plan.urls(),
             storage: if plan.driver.is_on_disk() { "disk" } else { "memory" }.into(),
-            limited_by: Bottleneck::of(plan, outcome),
+            limited_by,
+            advice: limited_by.map(|bottleneck| bottleneck.advice(plan)),
+            unused: Vec::new(),
+            caveats: caveats::of(plan, outcome),
             pacing: match plan.pacing {
                 Pacing::Open { arrivals, .. } => format!("open-{}", arrivals.keyword()),
                 Pacing::Closed => "closed".into(),
@@ -255,6 +303,10 @@ impl Report {
             errors_by_kind: outcome.errors.clone(),
             retries: outcome.retries.values().sum(),
             retries_by_kind: outcome.retries.clone(),
+            warmup_errors_by_kind: outcome.warmup_errors.clone(),
+            reasons: outcome.reasons.clone(),
+            buffered: outcome.buffered,
+            still_buffered: outcome.still_buffered,
             tolerated: Tolerated {
                 lost: tolerated.lost,
                 duplicated: tolerated.duplicated,
@@ -272,14 +324,8 @@ impl Report {
             }),
             rate_per_s,
             requests_per_s: (plan.scenario == Scenario::DurablePush).then(|| rate_per_s / plan.batch as f64),
-            latency_us: Latency {
-                p50: at(0.5),
-                p90: at(0.9),
-                p99: at(0.99),
-                p999: at(0.999),
-                max: if latency.is_empty() { 0.0 } else { us(latency.max()) },
-                mean: latency.mean().round() / 1e3,
-            },
+            latency_us: Latency::of(latency),
+            targets: TargetFigures::of(plan, &outcome.brokers),
             server: usage.server,
             postgres: usage.postgres,
             commit: super::COMMIT.into(),
@@ -325,6 +371,35 @@ impl Report {
 
 fn us(ns: u64) -> f64 {
     ns as f64 / 1e3
+}
+
+impl Latency {
+    fn of(latency_ns: &Histogram<u64>) -> Self {
+        let at = |quantile| us(latency_ns.value_at_quantile(quantile));
+        Self {
+            p50: at(0.5),
+            p90: at(0.9),
+            p99: at(0.99),
+            p999: at(0.999),
+            max: if latency_ns.is_empty() { 0.0 } else { us(latency_ns.max()) },
+            mean: latency_ns.mean().round() / 1e3,
+        }
+    }
+}
+
+impl TargetFigures {
+    fn of(plan: &Plan, brokers: &[BrokerOutcome]) -> Vec<Self> {
+        let figures = plan.brokers().iter().zip(brokers).map(|(target, broker)| Self {
+            target: if plan.leaders.is_some() { &target.host } else { &target.url }.clone(),
+            received: broker.latency_ns.len(),
+            errors: broker.errors,
+            retries: broker.retries,
+            latency_us: Latency::of(&broker.latency_ns),
+            responses: broker.response_ns.len(),
+            response_us: Latency::of(&broker.response_ns),
+        });
+        figures.collect()
+    }
 }
 
 impl Parameters {
@@ -418,6 +493,12 @@ pub fn example_outcome() -> Outcome {
         sent: 100,
         received: 100,
         errors: BTreeMap::new(),
+        warmup_errors: BTreeMap::new(),
+        reasons: BTreeMap::new(),
+        buffered: 0,
+        still_buffered: 0,
+        ended_in_silence: false,
+        brokers: Vec::new(),
         findings: crate::outcome::Findings::default(),
         latency_ns,
         seconds: vec![

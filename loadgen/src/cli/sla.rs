@@ -3,10 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use super::{
+    caveats,
     error::CliError,
     measure::{Watch, measure},
     settings::Settings,
-    table,
+    table, unused,
     words::AllowedFailures,
 };
 use crate::Plan;
@@ -26,14 +27,16 @@ struct Sla {
 /// [`CliError`]. Every file is validated before the first one runs.
 pub fn sla(files: &[PathBuf], flags: &Settings, limits_factor: f64, watch: &Watch) -> Result<bool, CliError> {
     let slas: Vec<_> = files.iter().map(|path| Sla::read(path, flags)).collect::<Result<_, _>>()?;
-    let mut failed = Vec::new();
+    let (mut failed, mut ran) = (Vec::new(), 0);
     for sla in &slas {
         println!("== {}", sla.path.display());
-        let (report, _) = measure(&sla.plan, watch)?;
+        let (mut report, _) = measure(&sla.plan, watch)?;
+        report.unused = unused::of(&sla.settings, &sla.plan);
+        ran += 1;
         // An SLA never allows lost, duplicated, reordered or corrupted messages.
         let limits = sla.settings.limits.clone().relaxed(limits_factor);
         let verdict = limits.verdict(&AllowedFailures::default(), &report);
-        println!("{}{verdict}\n", table::table(&report));
+        println!("{}{verdict}\n{}", table::table(&report), caveats::lines(&report.caveats));
         if !verdict.passed() {
             failed.push(sla.path.display().to_string());
         }
@@ -42,7 +45,7 @@ pub fn sla(files: &[PathBuf], flags: &Settings, limits_factor: f64, watch: &Watc
         }
     }
     match failed.as_slice() {
-        [] => println!("PASS: {} of {}", files.len(), files.len()),
+        [] => println!("PASS: {ran} of {}", files.len()),
         _ => println!("FAIL: {} of {}: {}", failed.len(), files.len(), failed.join(", ")),
     }
     Ok(failed.is_empty())

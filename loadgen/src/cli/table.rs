@@ -3,20 +3,25 @@
 use std::fmt::Write as _;
 
 use super::{
-    bottleneck::Bottleneck,
-    report::{Report, Tolerated},
+    report::{Latency, Report, TargetFigures, Tolerated},
     server::ServerUse,
     units,
 };
+use crate::run::with_words;
+
+/// The least width of a column.
+const WIDTH: usize = 13;
 
 /// Renders a report as a table.
 pub fn table(report: &Report) -> String {
     let mut text = format!("{}\n", headline(report));
-    let measured = format!("measured {:.1} s after {} s of warm-up", report.duration_s, report.plan.warmup_s);
+    let warmup_s = if report.scenario == "parked" { 0.0 } else { report.plan.warmup_s };
+    let measured = format!("measured {:.1} s after {warmup_s} s of warm-up", report.duration_s);
     let storage = if report.storage == "disk" { "on disk" } else { "in memory" };
     let interrupted = if report.interrupted { ", interrupted" } else { "" };
     let _ = writeln!(text, "{measured}, with the messages {storage}{interrupted}");
-    for note in report.note.as_deref().into_iter().chain(report.limited_by.map(Bottleneck::advice)) {
+    let unused = report.unused.iter().map(ToString::to_string);
+    for note in report.note.iter().chain(&report.advice).cloned().chain(unused) {
         let _ = writeln!(text, "NOTE: {note}");
     }
     text.push('\n');
@@ -72,12 +77,8 @@ pub fn table(report: &Report) -> String {
     if !more.is_empty() {
         columns(&mut text, &more);
     }
-    for (kind, count) in &report.errors_by_kind {
-        let _ = writeln!(text, "{} errors: {kind}", units::count(*count));
-    }
-    for (kind, count) in &report.retries_by_kind {
-        let _ = writeln!(text, "{} retries: {kind}", units::count(*count));
-    }
+    targets(&mut text, &report.targets);
+    failures(&mut text, report);
     let Tolerated { lost, duplicated, reordered } = report.tolerated;
     for (count, what) in [(lost, "lost"), (duplicated, "duplicated"), (reordered, "reordered")] {
         if count > 0 {
@@ -91,6 +92,45 @@ pub fn table(report: &Report) -> String {
     text
 }
 
+/// Appends a row for each broker, if there are several.
+fn targets(text: &mut String, targets: &[TargetFigures]) {
+    let Some(width) = targets.iter().map(|figures| figures.target.chars().count()).max() else { return };
+    let mut row = |target: &str, cells: [String; 7]| {
+        let _ = write!(text, "{target:width$}");
+        cells.iter().for_each(|cell| _ = write!(text, "{cell:>WIDTH$}"));
+        text.push('\n');
+    };
+    row("", ["received", "p50", "p99", "response p50", "response p99", "errors", "retries"].map(Into::into));
+    let times = |count, latency: &Latency| {
+        [latency.p50, latency.p99].map(|us| if count == 0 { "-".into() } else { units::micros(us) })
+    };
+    for figures in targets {
+        let [received, errors, retries] = [figures.received, figures.errors, figures.retries].map(units::count);
+        let [p50, p99] = times(figures.received, &figures.latency_us);
+        let [response_p50, response_p99] = times(figures.responses, &figures.response_us);
+        row(&figures.target, [received, p50, p99, response_p50, response_p99, errors, retries]);
+    }
+    text.push('\n');
+}
+
+/// Appends a line for each cause of failures. The first line of a cause has the brokers' words about it.
+fn failures(text: &mut String, report: &Report) {
+    let mut reasons = report.reasons.clone();
+    for (name, counts) in [
+        ("errors", &report.errors_by_kind),
+        ("retries", &report.retries_by_kind),
+        ("errors before the measured part", &report.warmup_errors_by_kind),
+    ] {
+        for (kind, count) in counts {
+            let cause = with_words(kind, &reasons.remove(kind).unwrap_or_default());
+            let _ = writeln!(text, "{} {name}: {cause}", units::count(*count));
+        }
+    }
+    for (kind, words) in &reasons {
+        let _ = writeln!(text, "also seen: {}", with_words(kind, words));
+    }
+}
+
 /// A summary of the run in one line: scenario, driver, target and the main parameters.
 pub fn headline(report: &Report) -> String {
     let Report { scenario, driver, target, plan, .. } = report;
@@ -98,7 +138,8 @@ pub fn headline(report: &Report) -> String {
         Some((first, others)) => format!("{first} and {} more", others.split(',').count()),
         None => target.clone(),
     };
-    let style = if report.style == "verbs" { " by verbs" } else { "" };
+    let is_used = |name: &str| report.unused.iter().all(|unused| unused.setting != name);
+    let style = if report.style == "verbs" && is_used("style") { " by verbs" } else { "" };
     let mut shape = match scenario.as_str() {
         "request-reply" | "churn" | "durable-pipe" => format!("{} pairs", plan.pairs),
         "fan-out" => format!("{} groups", plan.groups),
@@ -113,7 +154,7 @@ pub fn headline(report: &Report) -> String {
         ("partitions", plan.partitions),
         ("across", plan.across),
     ] {
-        if number > 1 {
+        if number > 1 && is_used(name) {
             let _ = write!(shape, ", {name} {number}");
         }
     }
@@ -124,7 +165,6 @@ pub fn headline(report: &Report) -> String {
 /// Appends a line of names above a line of values. Each column is as wide as it needs, and wide enough for the tables
 /// to line up.
 fn columns(text: &mut String, cells: &[(&str, String)]) {
-    const WIDTH: usize = 13;
     let mut names = String::new();
     let mut values = String::new();
     for (name, value) in cells {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use memchr::{memchr, memmem, memrchr};
 
 use super::{
-    AnswerCount, Batch, Destination, Driver, Event, OverflowPolicy, ProtocolError, Source, append_number,
+    AnswerCount, Batch, Destination, Driver, Event, OverflowPolicy, ProtocolError, Reason, Source, append_number,
     exchange::{END_OF_HEAD, Exchange, post_head},
     scan::{string_after, value},
 };
@@ -180,6 +180,10 @@ impl Driver for Durable {
         self.post(RequestKind::Ack, "/api/v1/ack/batch", &[b"{\"acknowledgments\":[", &acks[..], b"]}"].concat(), out)
     }
 
+    fn take_reasons(&mut self) -> Vec<Reason> {
+        std::mem::take(&mut self.exchange.reasons)
+    }
+
     fn decode(&mut self, input: &[u8], on: &mut dyn FnMut(Event<'_>)) -> Result<usize, ProtocolError> {
         self.exchange.decode(input, on, |kind, body, on| {
             let pushed = match kind {
@@ -190,10 +194,18 @@ impl Driver for Durable {
                     return on(Event::Refused { code: "lease_mode_ignored" });
                 }
                 RequestKind::Plain | RequestKind::MessageLeases | RequestKind::Ack => 0,
-                // A message that is `buffered` does not count as pushed. A `duplicate` was stored by an earlier attempt.
                 RequestKind::Push => {
+                    // A `duplicate` was stored by an earlier attempt.
                     let repeated = self.has_ids.then(|| memmem::find_iter(body, b"\"status\":\"duplicate\"").count());
-                    (self.queued.find_iter(body).count() + repeated.unwrap_or(0)) as u64
+                    let mut accepted = self.queued.find_iter(body).count() + repeated.unwrap_or(0);
+                    // A push is spooled as a whole.
+                    if accepted == 0 {
+                        accepted = memmem::find_iter(body, b"\"status\":\"buffered\"").count();
+                        if accepted > 0 {
+                            on(Event::Buffered);
+                        }
+                    }
+                    accepted as u64
                 }
                 RequestKind::Pop => {
                     for at in self.data.find_iter(body) {

@@ -4,7 +4,12 @@ use std::collections::VecDeque;
 
 use memchr::memmem;
 
-use super::{AnswerCount, Event, ProtocolError, http::Responses, missing_right, scan::code_of};
+use super::{
+    AnswerCount, Event, ProtocolError, Reason,
+    http::Responses,
+    missing_right,
+    scan::{code_of, error_in, reason_of},
+};
 
 /// The end of a head, which separates it from the body.
 pub(super) const END_OF_HEAD: &[u8] = b"\r\n\r\n";
@@ -20,11 +25,17 @@ pub(super) struct Exchange<K> {
     responses: Responses,
     pending: VecDeque<K>,
     code: memmem::Finder<'static>,
+    pub(super) reasons: Vec<Reason>,
 }
 
 impl<K> Exchange<K> {
     pub(super) fn new() -> Self {
-        Self { responses: Responses::default(), pending: VecDeque::new(), code: memmem::Finder::new(b"\"code\":") }
+        Self {
+            responses: Responses::default(),
+            pending: VecDeque::new(),
+            code: memmem::Finder::new(b"\"code\":"),
+            reasons: Vec::new(),
+        }
     }
 
     /// Notes that a request of this kind was sent.
@@ -54,10 +65,16 @@ impl<K> Exchange<K> {
             }
             let kind = self.pending.pop_front().ok_or(ProtocolError)?;
             if (200..300).contains(&response.status) {
-                on_success(kind, response.body, on);
+                on_success(kind, response.body, &mut |event| {
+                    if let Event::Refused { code } | Event::PartRefused { code } = event {
+                        self.reasons.extend(error_in(response.body).map(|text| Reason::new(code, text)));
+                    }
+                    on(event);
+                });
                 continue;
             }
             let code = code_of(response.status, response.body, &self.code);
+            self.reasons.push(Reason::new(code, reason_of(response.status, response.body)));
             match response.status {
                 502..=504 => on(Event::Unavailable { code }),
                 403 => on(Event::Refused { code: right_in(response.body).as_deref().unwrap_or(code) }),

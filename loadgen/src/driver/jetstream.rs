@@ -8,7 +8,7 @@ use memchr::memmem;
 use serde_json::{Value, json};
 
 use super::{
-    AnswerCount, Batch, Destination, Driver, Event, OverflowPolicy, ProtocolError, Source, append_number,
+    AnswerCount, Batch, Destination, Driver, Event, OverflowPolicy, ProtocolError, Reason, Source, append_number,
     nats_session::{Incoming, Message, Session, append_payload},
     nonce, parse_number,
 };
@@ -20,6 +20,9 @@ pub const PREFETCH: usize = 500;
 /// A pull is lost with its server, so it has to expire well within the timeout of an answer.
 const PULL_WAIT_MAX_MS: u64 = 1_000;
 
+/// The status for a pull that asks for more than the server's `max_request_batch`. That limit follows.
+const BATCH_TOO_LARGE: &[u8] = b"409 Exceeded MaxRequestBatch of ";
+
 const ID_HEADER: &[u8] = b"NATS/1.0\r\nNats-Msg-Id: ";
 const END_OF_HEADERS: &[u8] = b"\r\n\r\n";
 
@@ -30,15 +33,30 @@ pub(super) struct JetStream {
     replicas: usize,
     has_ids: bool,
     lease: Option<Duration>,
+    last_pull: Pull,
+}
+
+/// The parameters of a pull, except for its size.
+#[derive(Default)]
+struct Pull {
+    subject: String,
+    expires_ns: u64,
+    no_wait: bool,
 }
 
 /// The operations that are not answered yet.
+#[derive(Default)]
 struct Operations {
     /// What their reply subjects begin with.
     inbox: String,
     pending: VecDeque<Operation>,
     /// The number of the oldest.
     first: u64,
+    /// The most messages that a pull may ask for, once the server has said so.
+    batch_max: Option<usize>,
+    /// The number of a pull that has asked for more, and has to be sent again.
+    too_large: Option<u64>,
+    reasons: Vec<Reason>,
 }
 
 struct Operation {
@@ -52,29 +70,47 @@ struct Operation {
 
 impl JetStream {
     pub(super) fn new(session: Session, plan: &Plan) -> Self {
-        let operations = Operations { inbox: format!("_INBOX.{}.", nonce()), pending: VecDeque::new(), first: 0 };
-        Self { session, operations, replicas: plan.replicas(), has_ids: plan.has_ids(), lease: plan.lease() }
+        let operations = Operations { inbox: format!("_INBOX.{}.", nonce()), ..Operations::default() };
+        Self {
+            session,
+            operations,
+            replicas: plan.replicas(),
+            has_ids: plan.has_ids(),
+            lease: plan.lease(),
+            last_pull: Pull::default(),
+        }
     }
 
-    fn append_request(&self, subject: &[u8], body: &[u8], out: &mut Vec<u8>) {
+    /// Appends a request of the operation with this number.
+    fn append_request(&self, number: u64, subject: &[u8], body: &[u8], out: &mut Vec<u8>) {
         out.extend_from_slice(b"PUB ");
         out.extend_from_slice(subject);
-        self.operations.append_reply_subject(out);
+        self.operations.append_reply_subject(number, out);
         append_payload(body, out);
     }
 
+    fn append_pull(&self, number: u64, batch: usize, out: &mut Vec<u8>) {
+        let Pull { subject, expires_ns, no_wait } = &self.last_pull;
+        let body = format!(r#"{{"batch":{batch},"expires":{expires_ns},"no_wait":{no_wait}}}"#);
+        self.append_request(number, subject.as_bytes(), body.as_bytes(), out);
+    }
+
     fn call(&mut self, api: &str, body: &str, out: &mut Vec<u8>) -> AnswerCount {
-        self.append_request(format!("$JS.API.{api}").as_bytes(), body.as_bytes(), out);
+        self.append_request(self.operations.next(), format!("$JS.API.{api}").as_bytes(), body.as_bytes(), out);
         self.operations.sent(false, 1)
     }
 }
 
 impl Operations {
-    /// That of the next operation.
-    fn append_reply_subject(&self, out: &mut Vec<u8>) {
+    /// The number of the next operation.
+    fn next(&self) -> u64 {
+        self.first + self.pending.len() as u64
+    }
+
+    fn append_reply_subject(&self, number: u64, out: &mut Vec<u8>) {
         out.push(b' ');
         out.extend_from_slice(self.inbox.as_bytes());
-        append_number(self.first + self.pending.len() as u64, out);
+        append_number(number, out);
     }
 
     fn sent(&mut self, is_pull: bool, count: usize) -> AnswerCount {
@@ -85,6 +121,13 @@ impl Operations {
     fn on_message(&mut self, message: &Message<'_>, on: &mut dyn FnMut(Event<'_>)) {
         if let Some(number) = message.subject.strip_prefix(self.inbox.as_bytes()).and_then(parse_number) {
             let Some(operation) = self.pending.get_mut(number.wrapping_sub(self.first) as usize) else { return };
+            let limit = message.status.strip_prefix(BATCH_TOO_LARGE).and_then(parse_number).map(|limit| limit as usize);
+            if let Some(limit) = limit.filter(|limit| operation.is_pull && (1..operation.count).contains(limit)) {
+                (operation.count, operation.missing) = (limit, limit);
+                (self.batch_max, self.too_large) = (Some(limit), Some(number));
+                self.reasons.push(Reason::new("max_request_batch", format!("pulls keep to {limit} messages")));
+                return;
+            }
             operation.missing = if operation.is_pull { 0 } else { operation.missing.saturating_sub(1) };
             operation.failure = operation.failure.take().or_else(|| failure(message));
         } else {
@@ -132,6 +175,9 @@ impl Driver for JetStream {
 
     fn respond(&mut self, out: &mut Vec<u8>) {
         self.session.pong(out);
+        if let (Some(number), Some(batch)) = (self.operations.too_large.take(), self.operations.batch_max) {
+            self.append_pull(number, batch, out);
+        }
     }
 
     fn probe(&mut self, out: &mut Vec<u8>) -> AnswerCount {
@@ -170,7 +216,7 @@ impl Driver for JetStream {
             out.extend_from_slice(queue.as_bytes());
             out.push(b'.');
             append_number(partition as u64, out);
-            self.operations.append_reply_subject(out);
+            self.operations.append_reply_subject(self.operations.next(), out);
             if self.has_ids {
                 append_payload_with_id(payload, out);
             } else {
@@ -184,16 +230,21 @@ impl Driver for JetStream {
         // With both `no_wait` and `expires`, a pull waits only for its first message.
         let no_wait = wait_ms == 0 || self.lease.is_some();
         let batch = if no_wait { max } else { max.max(PREFETCH) };
+        let batch = batch.min(self.operations.batch_max.unwrap_or(usize::MAX));
         let expires_ns = wait_ms.min(PULL_WAIT_MAX_MS) * 1_000_000;
         let subject = format!("$JS.API.CONSUMER.MSG.NEXT.{}.{}", from.queue, consumer(from));
-        let body = format!(r#"{{"batch":{batch},"expires":{expires_ns},"no_wait":{no_wait}}}"#);
-        self.append_request(subject.as_bytes(), body.as_bytes(), out);
+        self.last_pull = Pull { subject, expires_ns, no_wait };
+        self.append_pull(self.operations.next(), batch, out);
         self.operations.sent(true, batch)
     }
 
     fn ack(&mut self, receipts: &Batch, out: &mut Vec<u8>) -> AnswerCount {
-        receipts.iter().for_each(|subject| self.append_request(subject, b"+ACK", out));
+        receipts.iter().for_each(|subject| self.append_request(self.operations.next(), subject, b"+ACK", out));
         self.operations.sent(false, receipts.len())
+    }
+
+    fn take_reasons(&mut self) -> Vec<Reason> {
+        std::mem::take(&mut self.operations.reasons)
     }
 
     fn decode(&mut self, input: &[u8], on: &mut dyn FnMut(Event<'_>)) -> Result<usize, ProtocolError> {
@@ -225,11 +276,18 @@ mod tests {
 
     /// A driver that has sent pulls and other operations, which wait for these numbers of messages.
     fn having_sent(sent: &[(bool, usize)]) -> JetStream {
-        let mut operations = Operations { inbox: "in.".into(), pending: VecDeque::new(), first: 0 };
+        let mut operations = Operations { inbox: "in.".into(), ..Operations::default() };
         for &(is_pull, count) in sent {
             operations.sent(is_pull, count);
         }
-        JetStream { session: Session::default(), operations, replicas: 1, has_ids: false, lease: None }
+        JetStream {
+            session: Session::default(),
+            operations,
+            replicas: 1,
+            has_ids: false,
+            lease: None,
+            last_pull: Pull::default(),
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! offsets, starting at 0.
 
 use std::{
+    borrow::Cow,
     cell::RefCell,
     collections::VecDeque,
     rc::Rc,
@@ -19,7 +20,8 @@ use queen_wire::kafka::{
 };
 
 use super::{
-    AnswerCount, Batch, Client, Destination, Driver, Event, OverflowPolicy, ProtocolError, Source, missing_right,
+    AnswerCount, Batch, Client, Destination, Driver, Event, OverflowPolicy, ProtocolError, Reason, Source,
+    missing_right,
     sasl::{Login, Step},
 };
 use crate::{
@@ -87,6 +89,7 @@ pub(super) struct Kafka {
     login: Option<Login>,
     /// The next message of the login.
     login_message: Option<String>,
+    reasons: Vec<Reason>,
 }
 
 impl Kafka {
@@ -126,18 +129,25 @@ impl Kafka {
     ) -> Result<ErrorCode, ProtocolError> {
         Ok(match request.api {
             Api::ApiVersions => request.decode::<api_versions::Response>(frame)?.error_code,
-            Api::SaslHandshake => request.decode::<sasl_handshake::Response>(frame)?.error_code,
+            Api::SaslHandshake => {
+                let response: sasl_handshake::Response = request.decode(frame)?;
+                let offer =
+                    (!response.mechanisms.is_empty()).then(|| format!("it offers {}", response.mechanisms.join(", ")));
+                self.first_explained([(response.error_code, &offer.map(Cow::Owned))])
+            }
             Api::Metadata => {
                 self.metadata = metadata_of(request.decode(frame)?);
                 ErrorCode::NONE
             }
             Api::IncrementalAlterConfigs => {
                 let response: incremental_alter_configs::Response = request.decode(frame)?;
-                first_error(response.responses.iter().map(|resource| resource.error_code))
+                self.first_explained(
+                    response.responses.iter().map(|resource| (resource.error_code, &resource.error_message)),
+                )
             }
             Api::CreateTopics => {
                 let response: create_topics::Response = request.decode(frame)?;
-                first_error(response.topics.iter().map(|topic| topic.error_code))
+                self.first_explained(response.topics.iter().map(|topic| (topic.error_code, &topic.error_message)))
             }
             Api::DeleteTopics => {
                 let response: delete_topics::Response = request.decode(frame)?;
@@ -151,7 +161,7 @@ impl Kafka {
             Api::Produce => {
                 let response: produce::Response = request.decode(frame)?;
                 let partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
-                first_error(partitions.map(|partition| partition.error_code))
+                self.first_explained(partitions.map(|partition| (partition.error_code, &partition.error_message)))
             }
             Api::Fetch => {
                 let response: fetch::Response = request.decode(frame)?;
@@ -161,6 +171,18 @@ impl Kafka {
             }
             api => unreachable!("the driver never sends {}", api.name()),
         })
+    }
+
+    /// Returns the first error, and keeps its message.
+    fn first_explained<'a>(
+        &mut self,
+        results: impl IntoIterator<Item = (ErrorCode, &'a Option<Cow<'a, str>>)>,
+    ) -> ErrorCode {
+        let Some((code, message)) = results.into_iter().find(|(code, _)| *code != ErrorCode::NONE) else {
+            return ErrorCode::NONE;
+        };
+        self.reasons.extend(message.as_deref().map(|text| Reason::new(&code.to_string(), text)));
+        code
     }
 
     /// Passes on the new records of a partition, and advances its offset.
@@ -300,16 +322,24 @@ impl Driver for Kafka {
         self.send(&request, 0, out)
     }
 
+    fn take_reasons(&mut self) -> Vec<Reason> {
+        std::mem::take(&mut self.reasons)
+    }
+
     fn decode(&mut self, input: &[u8], on: &mut dyn FnMut(Event<'_>)) -> Result<usize, ProtocolError> {
         let mut consumed = 0;
         while let Some(frame) = kafka::next_frame(&input[consumed..], FRAME_BYTES_MAX).map_err(|_| ProtocolError)? {
             consumed += kafka::LENGTH_BYTES + frame.len();
             let request = self.pending.pop_front().ok_or(ProtocolError)?;
             if let (Api::SaslAuthenticate, Some(login)) = (request.api, &mut self.login) {
-                match login.advance(&request.decode(frame)?)? {
+                let response = request.decode(frame)?;
+                match login.advance(&response)? {
                     Step::Send(message) => self.login_message = Some(message),
                     Step::Accepted => on(Event::Answered { pushed: 0 }),
-                    Step::Refused(code) => on(Event::Refused { code }),
+                    Step::Refused(code) => {
+                        self.reasons.extend(response.error_message.map(|text| Reason::new(code, text)));
+                        on(Event::Refused { code });
+                    }
                 }
                 continue;
             }

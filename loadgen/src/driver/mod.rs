@@ -101,6 +101,11 @@ pub trait Driver {
         false
     }
 
+    /// What the broker has said about its refusals since the last call, beyond their codes.
+    fn take_reasons(&mut self) -> Vec<Reason> {
+        Vec::new()
+    }
+
     /// Appends a push of all messages of a batch to one destination.
     fn push(&mut self, to: Destination<'_>, messages: &Batch, out: &mut Vec<u8>) -> AnswerCount;
 
@@ -168,6 +173,8 @@ pub enum Event<'a> {
         /// The broker's error code.
         code: &'a str,
     },
+    /// The oldest operation is a push that went to the broker's spool. Its answer is still to come.
+    Buffered,
     /// The oldest operation succeeded.
     Answered {
         /// For a push: how many messages the broker accepted.
@@ -183,6 +190,21 @@ pub enum Event<'a> {
         /// The broker's error code.
         code: &'a str,
     },
+}
+
+/// The broker's own words about a refusal. They may quote a request, and so a secret.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reason {
+    /// The code of the refusal.
+    pub code: String,
+    /// The words.
+    pub text: String,
+}
+
+impl Reason {
+    fn new(code: &str, text: impl Into<String>) -> Self {
+        Self { code: code.to_owned(), text: text.into() }
+    }
 }
 
 /// The other side violated the protocol, or speaks another one.
@@ -425,6 +447,7 @@ mod testing {
     pub(super) enum OwnedEvent {
         Message(String, Option<String>),
         PartRefused(String),
+        Buffered,
         Answered(u64),
         Refused(String),
         Unavailable(String),
@@ -435,6 +458,7 @@ mod testing {
         match event {
             Event::Message { payload, reply_to } => OwnedEvent::Message(text(payload), reply_to.map(text)),
             Event::PartRefused { code } => OwnedEvent::PartRefused(code.into()),
+            Event::Buffered => OwnedEvent::Buffered,
             Event::Answered { pushed } => OwnedEvent::Answered(pushed),
             Event::Unavailable { code } => OwnedEvent::Unavailable(code.into()),
             Event::Refused { code } => OwnedEvent::Refused(code.into()),

@@ -20,6 +20,8 @@ pub(super) struct Session {
     pings: VecDeque<u64>,
     /// Unanswered PINGs of the server.
     pongs_due: usize,
+    /// Whether the server has answered a PING, and so has accepted the connection.
+    is_accepted: bool,
 }
 
 /// What the server has sent.
@@ -93,7 +95,10 @@ impl Session {
 
     fn on_line(&mut self, line: &[u8], mut on: impl FnMut(Event<'_>)) -> Result<(), ProtocolError> {
         match line {
-            b"PONG" => on(Event::Answered { pushed: self.pings.pop_front().ok_or(ProtocolError)? }),
+            b"PONG" => {
+                self.is_accepted = true;
+                on(Event::Answered { pushed: self.pings.pop_front().ok_or(ProtocolError)? });
+            }
             b"PING" => self.pongs_due += 1,
             b"+OK" => {}
             _ if line.starts_with(b"INFO ") => {
@@ -104,6 +109,7 @@ impl Session {
             _ => match String::from_utf8_lossy(line.strip_prefix(b"-ERR ").ok_or(ProtocolError)?).trim_matches('\'') {
                 "Authorization Violation" => on(Event::Refused { code: LOGIN_REFUSED }),
                 text if text.starts_with("Permissions Violation") => on(Event::Refused { code: &missing_right(text) }),
+                code if !self.is_accepted => on(Event::Refused { code }),
                 // After most errors the server closes the connection, which ends all requests in flight.
                 code => on(Event::PartRefused { code }),
             },

@@ -7,8 +7,8 @@
 use memchr::{memchr, memmem};
 
 use super::{
-    AnswerCount, Batch, Destination, Driver, Event, OverflowPolicy, ProtocolError, Replies, Source, append_number,
-    decimal_digits,
+    AnswerCount, Batch, Destination, Driver, Event, OverflowPolicy, ProtocolError, Reason, Replies, Source,
+    append_number, decimal_digits,
     exchange::{END_OF_HEAD, Exchange, post_head},
     scan::{number_after, quoted, string_after, value},
 };
@@ -256,6 +256,10 @@ impl Driver for Queen {
         out.extend_from_slice(END_OF_HEAD);
         out.extend_from_slice(&self.body);
         self.exchange.sent(RequestKind::Exchange)
+    }
+
+    fn take_reasons(&mut self) -> Vec<Reason> {
+        std::mem::take(&mut self.exchange.reasons)
     }
 
     fn decode(&mut self, input: &[u8], on: &mut dyn FnMut(Event<'_>)) -> Result<usize, ProtocolError> {

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use memchr::memchr;
 
 use super::{
-    AnswerCount, Batch, Destination, Driver, Event, LOGIN_REFUSED, OverflowPolicy, ProtocolError, Source,
+    AnswerCount, Batch, Destination, Driver, Event, LOGIN_REFUSED, OverflowPolicy, ProtocolError, Reason, Source,
     append_number, missing_right, parse_number,
 };
 use crate::access::Credentials;
@@ -42,6 +42,7 @@ pub(super) struct Redis {
     /// The name of the last list that was used. This buffer is reused.
     key: Vec<u8>,
     credentials: Credentials,
+    reasons: Vec<Reason>,
 }
 
 impl Redis {
@@ -96,8 +97,9 @@ fn append_timeout(wait_ms: u64, out: &mut Vec<u8>) {
 }
 
 impl Driver for Redis {
+    /// A ping, if there is no login: only an answer shows that the server has room for this connection.
     fn handshake(&mut self, out: &mut Vec<u8>) -> AnswerCount {
-        let Credentials { user, password: Some(password), .. } = &self.credentials else { return AnswerCount::None };
+        let Credentials { user, password: Some(password), .. } = &self.credentials else { return self.probe(out) };
         append_head(3, out);
         for word in ["AUTH", user.as_deref().unwrap_or("default"), password.reveal()] {
             append_bulk(word.as_bytes(), out);
@@ -160,6 +162,10 @@ impl Driver for Redis {
         AnswerCount::One
     }
 
+    fn take_reasons(&mut self) -> Vec<Reason> {
+        std::mem::take(&mut self.reasons)
+    }
+
     fn decode(&mut self, input: &[u8], on: &mut dyn FnMut(Event<'_>)) -> Result<usize, ProtocolError> {
         let mut taken = 0;
         while taken < input.len() {
@@ -168,11 +174,13 @@ impl Driver for Redis {
             taken += bytes;
             let kind = self.pending.pop_front().ok_or(ProtocolError)?;
             if let Some(text) = answer.strip_prefix(b"-") {
-                let word = text.split(|&byte| byte == b' ' || byte == b'\r').next().unwrap_or(text);
-                let code = std::str::from_utf8(word).map_err(|_| ProtocolError)?;
+                let text = String::from_utf8_lossy(text.trim_ascii_end());
+                let (code, why) = text.split_once(' ').unwrap_or((&text, ""));
+                // The arguments of an unknown command follow, cut short. They may be a part of the password.
+                self.reasons.push(Reason::new(code, why.split(", with args").next().unwrap_or_default()));
                 match (code, kind) {
                     ("NOAUTH" | "WRONGPASS", _) => on(Event::Refused { code: LOGIN_REFUSED }),
-                    ("NOPERM", _) => on(Event::Refused { code: &missing_right(&String::from_utf8_lossy(text)) }),
+                    ("NOPERM", _) => on(Event::Refused { code: &missing_right(&text) }),
                     (_, RequestKind::Trim) => on(Event::PartRefused { code }),
                     _ => on(Event::Refused { code }),
                 }

@@ -17,8 +17,10 @@ use queen_rembus::{
 };
 
 use super::{
-    AnswerCount, Batch, Destination, Driver, Event, ProtocolError, Replies, Source, Subscription, http::Responses,
-    missing_right, scan::code_of,
+    AnswerCount, Batch, Destination, Driver, Event, ProtocolError, Reason, Replies, Source, Subscription,
+    http::Responses,
+    missing_right,
+    scan::{code_of, reason_of},
 };
 
 /// The client side of one connection.
@@ -33,6 +35,7 @@ pub(super) struct Rembus {
     /// Answers to the broker's own commands and pings.
     due: Vec<u8>,
     is_closed: bool,
+    reasons: Vec<Reason>,
 }
 
 impl Rembus {
@@ -40,7 +43,16 @@ impl Rembus {
         let (session, headers) = (Session::default(), headers.to_owned());
         // Brokers take a command with an id that they have seen, from any component, for a loop.
         let last_id = RandomState::new().hash_one(()) >> 1;
-        Self { headers, subscription, session, pings: VecDeque::new(), last_id, due: Vec::new(), is_closed: false }
+        Self {
+            headers,
+            subscription,
+            session,
+            pings: VecDeque::new(),
+            last_id,
+            due: Vec::new(),
+            is_closed: false,
+            reasons: Vec::new(),
+        }
     }
 
     fn new_id(&mut self) -> FrameId {
@@ -136,11 +148,15 @@ impl Driver for Rembus {
         self.is_closed
     }
 
+    fn take_reasons(&mut self) -> Vec<Reason> {
+        std::mem::take(&mut self.reasons)
+    }
+
     fn decode(&mut self, input: &[u8], on: &mut dyn FnMut(Event<'_>)) -> Result<usize, ProtocolError> {
         let (pings, mut outcome, mut pongs) = (&mut self.pings, Ok(()), Vec::new());
         let received = self.session.receive(input, &mut |event| {
             let taken = match event {
-                Incoming::Frame(frame) => take(frame, on),
+                Incoming::Frame(frame) => take(frame, &mut self.reasons, on),
                 Incoming::Pong => pings.pop_front().map(|pushed| on(Event::Answered { pushed })).ok_or(ProtocolError),
                 Incoming::Ping(payload) => {
                     pongs.push(payload.to_vec());
@@ -157,7 +173,7 @@ impl Driver for Rembus {
             self.session.pong(&payload, &mut self.due);
         }
         if received.is_err() {
-            report_denial(input, on);
+            self.reasons.extend(report_refusal(input, on));
             return Err(ProtocolError);
         }
         outcome?;
@@ -165,17 +181,18 @@ impl Driver for Rembus {
     }
 }
 
-/// Passes on the broker's reason, if `input` is a response that refuses the upgrade for lack of TLS or a good token.
-fn report_denial(input: &[u8], on: &mut dyn FnMut(Event<'_>)) {
-    if let Ok(Some(response)) = Responses::default().next(input)
-        && matches!(response.status, 400 | 401 | 403)
-    {
-        on(Event::Refused { code: code_of(response.status, response.body, &memmem::Finder::new(b"\"code\":")) });
-    }
+/// Passes on the broker's reason, if `input` is a response that refuses the upgrade for lack of TLS, a good token or room.
+fn report_refusal(input: &[u8], on: &mut dyn FnMut(Event<'_>)) -> Option<Reason> {
+    let mut responses = Responses::default();
+    let response =
+        responses.next(input).ok()?.filter(|response| matches!(response.status, 400 | 401 | 403 | 429 | 500..))?;
+    let code = code_of(response.status, response.body, &memmem::Finder::new(b"\"code\":"));
+    on(Event::Refused { code });
+    Some(Reason::new(code, reason_of(response.status, response.body)))
 }
 
 /// Passes on a frame, if it has a message.
-fn take(message: &[u8], on: &mut dyn FnMut(Event<'_>)) -> Result<(), ProtocolError> {
+fn take(message: &[u8], reasons: &mut Vec<Reason>, on: &mut dyn FnMut(Event<'_>)) -> Result<(), ProtocolError> {
     match Frame::read(message).map_err(|_| ProtocolError)? {
         Frame::Call { id, args, .. } => on(Event::Message { payload: payload(args)?, reply_to: Some(&id.0) }),
         Frame::Publication(publication) => on(Event::Message { payload: payload(publication.args)?, reply_to: None }),
@@ -192,7 +209,11 @@ fn take(message: &[u8], on: &mut dyn FnMut(Event<'_>)) -> Result<(), ProtocolErr
             let right = memmem::find(why, b"User:").map(|at| missing_right(&String::from_utf8_lossy(&why[at..])));
             on(Event::Refused { code: right.as_deref().unwrap_or("forbidden") });
         }
-        Frame::Response { status, .. } => on(Event::PartRefused { code: &format!("status {}", status.0) }),
+        Frame::Response { status, data, .. } => {
+            let code = &format!("status {}", status.0);
+            reasons.extend(data.and_then(|data| Reader::new(data).text().ok()).map(|text| Reason::new(code, text)));
+            on(Event::PartRefused { code });
+        }
         // What others have. Nobody waits for the answers.
         _ => {}
     }

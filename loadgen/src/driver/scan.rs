@@ -13,6 +13,18 @@ pub(super) fn code_of<'a>(status: u16, body: &'a [u8], code: &memmem::Finder<'_>
     code.unwrap_or_else(|| status_word(status))
 }
 
+/// The first error text in a body. Unlike the other strings, it may have escapes.
+pub(super) fn error_in(body: &[u8]) -> Option<String> {
+    const KEY: &[u8] = b"\"error\":";
+    memmem::find_iter(body, KEY)
+        .find_map(|at| serde_json::Deserializer::from_slice(&body[at + KEY.len()..]).into_iter().next()?.ok())
+}
+
+/// The status of a failure, with its error text or else with its body, which may be a proxy's page.
+pub(super) fn reason_of(status: u16, body: &[u8]) -> String {
+    format!("{status} {}", error_in(body).unwrap_or_else(|| String::from_utf8_lossy(body).into_owned()))
+}
+
 /// Splits `text` after the value at its start. The value is a string with its quotes, because the load generator pushes
 /// nothing else. If it is corrupted, it ends at the next comma or brace.
 pub(super) fn value(text: &[u8]) -> (&[u8], &[u8]) {

@@ -2,10 +2,11 @@
 //!
 //! It has one [`Link`], or one to each broker of a Kafka cluster. A link that is lost is reopened with growing pauses, at the
 //! next broker unless it is Kafka's. In a cluster, a broker that says that it is unavailable loses its link too. If a
-//! broker refuses the login or a right, the run ends.
+//! broker refuses the login or a right, the run ends. So it does if a connection is refused again and again at the start.
 
 use std::{
     future::{poll_fn, ready},
+    io,
     pin::Pin,
     rc::Rc,
     sync::Arc,
@@ -23,7 +24,7 @@ use super::{
     shared::nanos,
     socket::{Received, Socket},
 };
-use crate::driver::{self, Client, Event};
+use crate::driver::{self, Client, Event, Reason};
 
 /// How many reads a connection may do in a row before others get their turn.
 const READS_PER_TURN: usize = 8;
@@ -37,6 +38,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a call may take in a cluster. One that has died with its worker holds up its requester until then.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How often each broker may refuse a connection before the run begins. It may not have noticed yet that those of the
+/// preparation or of an earlier run are closed.
+const REFUSALS_MAX: usize = 10;
 
 /// One connection of a run.
 pub(super) struct Connection {
@@ -55,20 +60,23 @@ struct Route {
     /// An index into the brokers of the plan.
     broker: usize,
     pause: Duration,
+    /// How often its handshake was refused.
+    refusals: usize,
     state: State,
 }
 
 enum State {
-    Opening(Pin<Box<dyn Future<Output = Option<Socket>>>>),
+    Opening(Pin<Box<dyn Future<Output = io::Result<Socket>>>>),
     Open(Link),
 }
 
 impl Drop for Connection {
     /// Counts the requests that are unanswered at the end of the run. Their messages are not lost: they may have arrived.
     fn drop(&mut self) {
-        let core = &mut *self.local.core.borrow_mut();
+        let local = Rc::clone(&self.local);
+        let core = &mut *local.core.borrow_mut();
         for link in 0..self.routes.len() {
-            self.role.select_link(link);
+            self.select(link, core);
             let requests = self.role.on_loss(&Loss::End, core);
             if core.slots[self.slot].paced {
                 core.recorder.failed(Loss::End.code(), core.now_ns, requests);
@@ -88,8 +96,12 @@ impl Connection {
     ) -> Self {
         let own = &mut local.core.borrow_mut().slots[slot];
         own.input = vec![Input::Drained; sockets.len()];
-        let route =
-            |(broker, socket)| Route { broker, pause: PAUSE_MIN, state: State::Opening(Box::pin(ready(Some(socket)))) };
+        let route = |(broker, socket)| Route {
+            broker,
+            pause: PAUSE_MIN,
+            refusals: 0,
+            state: State::Opening(Box::pin(ready(Ok(socket)))),
+        };
         let routes = sockets.into_iter().map(route).collect();
         Self { local: Rc::clone(local), slot, notify: Rc::clone(&own.notify), client, role, routes, next_link: 0 }
     }
@@ -109,12 +121,18 @@ impl Connection {
         .await
     }
 
+    /// Makes the role and the recorder refer to a link.
+    fn select(&mut self, link: usize, core: &mut Core) {
+        self.role.select_link(link);
+        core.recorder.select(Some(self.routes[link].broker));
+    }
+
     /// Reads from each link once, lets the role act, and writes. False if there was nothing to do.
     fn turn(&mut self, cx: &mut Context<'_>, core: &mut Core) -> bool {
         let is_woken = self.notify.poll_wait(cx).is_ready();
         let mut has_news = false;
         for link in 0..self.routes.len() {
-            self.role.select_link(link);
+            self.select(link, core);
             has_news |= self.receive(link, cx, core).unwrap_or_else(|loss| {
                 self.on_loss(link, &loss, core);
                 true
@@ -128,7 +146,7 @@ impl Connection {
         }
         let has_timed_out = std::mem::take(&mut core.slots[self.slot].timed_out);
         for link in (self.next_link..self.routes.len()).chain(0..self.next_link) {
-            self.role.select_link(link);
+            self.select(link, core);
             if has_timed_out && self.deadline_ns(link, core).is_some_and(|deadline_ns| deadline_ns <= core.now_ns) {
                 self.on_loss(link, &Loss::Timeout, core);
             }
@@ -154,8 +172,12 @@ impl Connection {
             State::Open(_) => return Ok(false),
             State::Opening(socket) => {
                 let Poll::Ready(socket) = socket.as_mut().poll(cx) else { return Ok(false) };
-                let socket = socket.ok_or(Loss::NotConnected)?;
-                self.local.sockets.add(&socket, socket_number(self.slot, link)).map_err(|_| Loss::NotConnected)?;
+                let number = socket_number(self.slot, link);
+                let socket = socket.and_then(|socket| self.local.sockets.add(&socket, number).map(|_| socket));
+                let socket = socket.map_err(|error| {
+                    core.shared.reasons.note(&core.plan, Loss::NotConnected.code(), &error.to_string());
+                    Loss::NotConnected
+                })?;
                 core.slots[self.slot].input[link] = Input::Drained;
                 core.set_now(monotonic_ns());
                 let driver = driver::new(&core.plan, route.broker, &self.client);
@@ -175,15 +197,22 @@ impl Connection {
         }
         core.set_now(monotonic_ns());
         let mut loss = None;
-        open.decode(&scratch[..bytes], |event| match event {
-            Event::Message { .. } => self.role.on_event(event, core),
+        let decoded = open.decode(&scratch[..bytes], |event, is_in_handshake| match event {
+            Event::Message { .. } => {
+                core.shared.note_delivery();
+                self.role.on_event(event, core);
+            }
             // The role would take it for the answer to the request that it is going to retry.
             _ if loss.is_some() => {}
             Event::Unavailable { code } if core.plan.is_cluster() => loss = Some(Loss::Unavailable(code.to_owned())),
             Event::Refused { code } if denial::is_final(code) => core.shared.deny(code),
+            Event::Refused { code } if is_in_handshake => loss = Some(Loss::Refused(code.to_owned())),
             event => self.role.on_event(event, core),
-        })?;
-        loss.map_or(Ok(true), Err)
+        });
+        for Reason { code, text } in open.driver.take_reasons() {
+            core.shared.reasons.note(&core.plan, &code, &text);
+        }
+        loss.map_or(decoded.map(|()| true), Err)
     }
 
     /// Counts what the selected link had in flight, and begins to reopen it.
@@ -200,6 +229,15 @@ impl Connection {
             }
             requests = self.role.on_loss(loss, core);
             core.stop_waiting(self.slot);
+        }
+        if let Loss::Refused(code) = loss {
+            core.shared.reasons.note(&plan, code, "");
+            route.refusals += 1;
+            if !core.slots[self.slot].started && route.refusals >= REFUSALS_MAX * plan.brokers().len() {
+                let url = &plan.brokers()[route.broker].url;
+                core.shared
+                    .abort(format!("{url} refuses some of the run's connections: use fewer, or raise its limit"));
+            }
         }
         if !plan.is_cluster() || *loss == Loss::Garbled {
             core.recorder.failed(loss.code(), core.now_ns, requests.max(1));
@@ -220,7 +258,7 @@ impl Connection {
         route.pause = (pause * 2).min(PAUSE_MAX);
         route.state = State::Opening(Box::pin(async move {
             sleep(pause).await;
-            timeout(CONNECT_TIMEOUT, Socket::connect(&plan, broker)).await?.ok()
+            timeout(CONNECT_TIMEOUT, Socket::connect(&plan, broker)).await.ok_or(io::ErrorKind::TimedOut)?
         }));
     }
 

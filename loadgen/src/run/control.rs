@@ -9,8 +9,9 @@ use std::{
 
 use rustls::StreamOwned;
 
-use super::{RunError, denial, socket};
+use super::{RunError, denial, reasons, socket};
 use crate::{
+    access::Credentials,
     driver::{self, AnswerCount, Client, Driver, Event},
     leaders::Metadata,
     plan::{Address, DriverKind, Plan},
@@ -30,6 +31,7 @@ pub(super) struct Control {
     driver: Box<dyn Driver>,
     stream: Box<dyn Stream>,
     input: Vec<u8>,
+    credentials: Credentials,
 }
 
 /// Why a request failed.
@@ -38,7 +40,8 @@ pub(super) enum Failure {
     Handshake(io::Error),
     Io(io::Error),
     Garbled,
-    Refused(String),
+    /// With the code, and the broker's words if it had any.
+    Refused(String, Option<String>),
 }
 
 impl Control {
@@ -62,7 +65,12 @@ impl Control {
     /// As [`open`](Self::open), with another timeout for this and each later step.
     pub(super) fn open_within(plan: &Plan, broker: usize, timeout: Duration) -> Result<Self, Failure> {
         let driver = driver::new(plan, broker, &Client::default());
-        let mut control = Self { driver, stream: connect(plan, broker, timeout)?, input: Vec::new() };
+        let mut control = Self {
+            driver,
+            stream: connect(plan, broker, timeout)?,
+            input: Vec::new(),
+            credentials: plan.credentials.clone(),
+        };
         control.ask(|driver, out| driver.handshake(out))?;
         Ok(control)
     }
@@ -109,13 +117,22 @@ impl Control {
                 _ if matches!(answer, Some(Err(_))) => {}
                 Event::Answered { .. } => answer = Some(Ok(())),
                 Event::Refused { code } | Event::Unavailable { code } | Event::PartRefused { code } => {
-                    answer = Some(Err(Failure::Refused(code.to_owned())));
+                    answer = Some(Err(Failure::Refused(code.to_owned(), None)));
                 }
                 Event::Message { payload, .. } => on_message(payload),
+                Event::Buffered => {}
             };
-            match self.driver.decode(&self.input, on_event) {
+            let decoded = self.driver.decode(&self.input, on_event);
+            let mut said = self.driver.take_reasons().into_iter();
+            if let Some(Err(Failure::Refused(code, words))) = &mut answer {
+                let reason = said.find(|reason| reason.code == *code);
+                *words = reason.map(|reason| reasons::shown(&self.credentials, &reason.text));
+            }
+            match decoded {
                 Ok(taken) => drop(self.input.drain(..taken)),
-                Err(_) if self.input.starts_with(&TLS_ALERT) => return Err(Failure::Refused("tls_required".into())),
+                Err(_) if self.input.starts_with(&TLS_ALERT) => {
+                    return Err(Failure::Refused("tls_required".into(), None));
+                }
                 Err(_) => return answer.filter(Result::is_err).unwrap_or(Err(Failure::Garbled)),
             }
         }
@@ -162,7 +179,8 @@ impl Failure {
         };
         let has_hung_up =
             |error: &io::Error| matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset);
-        RunError::Unreachable(match self {
+        let said = if let Self::Refused(_, Some(words)) = self { Some(format!("it said: {words}")) } else { None };
+        let error = RunError::Unreachable(match self {
             Self::Connect(error) => {
                 let port = if let Address::Tcp(address) = target.address {
                     format!("port {}: ", address.port())
@@ -170,6 +188,9 @@ impl Failure {
                     String::new()
                 };
                 format!("cannot connect to {url} ({port}{error}): start the broker, or pass its address with --target")
+            }
+            Self::Handshake(error) | Self::Io(error) if error.kind() == ErrorKind::ConnectionRefused => {
+                format!("{url} refused the connection: {error}")
             }
             Self::Handshake(error) => denial::of_handshake(plan, url, error),
             Self::Io(error) if matches!(plan.driver, DriverKind::Kafka | DriverKind::Redis) && has_hung_up(error) => {
@@ -179,8 +200,8 @@ impl Failure {
                 format!("{url} accepted the connection but did not answer ({error}): check the state of the broker")
             }
             Self::Garbled => format!("the server at {url} does not speak {protocol}: check --target and --driver"),
-            Self::Refused(code) => match denial::of_code(plan, url, code) {
-                Some(text) => return RunError::Denied(text),
+            Self::Refused(code, _) => match denial::of_code(plan, url, code) {
+                Some(text) => return RunError::Denied(text).and(said),
                 None if ["replica", "REPLICATION", "peers"].iter().any(|word| code.contains(word)) => {
                     format!("{url} refused {} replicas with {code:?}: lower --replicas", plan.replicas())
                 }
@@ -188,6 +209,7 @@ impl Failure {
                     "{url} refused to prepare the run with {code:?}: check --driver, and see the log of the broker"
                 ),
             },
-        })
+        });
+        error.and(said)
     }
 }

@@ -123,6 +123,8 @@ impl Local {
 impl Core {
     pub(super) fn new(executor: usize, plan: Arc<Plan>, flows: Arc<[Arc<Flow>]>, shared: Arc<Shared>) -> Self {
         let payloads = PayloadWriter::new(Random::new(plan.seed, 0x1000 + executor as u64), plan.incompressible);
+        // Nothing is measured until the run has begun.
+        let recorder = Recorder::new(u64::MAX..u64::MAX).with_brokers(plan.brokers().len());
         Self {
             executor,
             pacers: flows.iter().map(|_| None).collect(),
@@ -131,8 +133,7 @@ impl Core {
             shared,
             now_ns: 0,
             end_ns: u64::MAX,
-            // Nothing counts until the run has begun.
-            recorder: Recorder::new(u64::MAX..u64::MAX),
+            recorder,
             payloads,
             slots: Vec::new(),
             alarms: BTreeSet::new(),
@@ -144,7 +145,7 @@ impl Core {
     /// Starts the clocks. `shares` holds this executor's share of each flow's rate.
     pub(super) fn begin(&mut self, timeline: Timeline, shares: &[RateShare]) {
         self.end_ns = self.shared.end_ns();
-        self.recorder = Recorder::new(timeline.measured_from_ns..self.end_ns.max(timeline.measured_from_ns));
+        self.recorder.measure(timeline.measured_from_ns..self.end_ns.max(timeline.measured_from_ns));
         self.flows.iter().for_each(|flow| flow.gaps.begin(timeline.measured_from_ns));
         for (number, (pacer, share)) in self.pacers.iter_mut().zip(shares).enumerate() {
             if share.fraction == 0.0 {
@@ -284,6 +285,7 @@ impl Core {
             }
         }
         let assigned = self.slots.iter_mut().filter_map(|slot| slot.assigned_ns.take()).count();
+        self.recorder.select(None);
         self.recorder.failed("not_sent", self.now_ns, left + assigned as u64);
     }
 }

@@ -95,7 +95,9 @@ pub(super) fn of_handshake(plan: &Plan, url: &str, error: &io::Error) -> String 
         Some(Error::InvalidCertificate(fault)) => format!("the certificate of {url} cannot be trusted: {fault}"),
         Some(Error::InvalidMessage(_)) => format!("{url} does not speak TLS: use {plain}"),
         None if matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) => {
-            format!("{url} closed the connection in the handshake: if it does not speak TLS, use {plain}")
+            format!(
+                "{url} closed the connection in the handshake: it may have too many; if it does not speak TLS, use {plain}"
+            )
         }
         None if error.kind() == ErrorKind::WouldBlock => {
             format!("{url} did not answer the handshake: if it does not speak TLS, use {plain}")

@@ -10,6 +10,7 @@ use super::{
     connection::Connection,
     core::{Core, Local, RateShare, Slot},
     flow::{ConnectionSpec, Flow, FlowKind},
+    judge::{SPOOL_TIMEOUT, refusal_of_all_pops},
     role,
     shared::{Shared, Timeline, nanos},
     sizes::Sizes,
@@ -27,8 +28,9 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long queues are filled before the run begins, even if they are not full.
 const FILL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long it may take to push a backlog.
+/// How long it may take to push a backlog, and how often it must have grown meanwhile.
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(600);
+const BACKLOG_CHECK_INTERVAL: Duration = Duration::from_secs(40);
 
 /// The pause between parking the pops and the first push.
 const PARKED_PAUSE: Duration = Duration::from_secs(1);
@@ -74,7 +76,10 @@ pub(super) async fn run(setup: Setup) -> Result<(), RunError> {
     let timer = spawn_local(run_timer(Rc::clone(&local), timer, Rc::clone(&failed)));
     let sockets = spawn_local(watch_sockets(Rc::clone(&local), Rc::clone(&failed)));
     let connections = open(&local, &specs, &sizes, &plan).await?;
-    let Some(timeline) = begin(&local, &shared, &flows, &shares).await? else { return Ok(()) };
+    let begun = begin(&local, &shared, &flows, &shares).await;
+    // If the run cannot begin, the errors so far say why.
+    shared.publish(executor, local.core.borrow().recorder.totals());
+    let Some(timeline) = begun? else { return Ok(()) };
     supervise(&local, &shared, &flows, timeline).await;
     for connection in connections {
         connection.cancel().await;
@@ -137,15 +142,21 @@ async fn begin(
     }
     let is_filled = |flow: &Flow| !(flow.kind == FlowKind::Pop || flow.is_prefilled()) || flow.is_full();
     let are_filled = || flows.iter().all(|flow| is_filled(flow));
-    let has_backlog = flows.iter().any(|flow| flow.is_prefilled());
-    let fill_max = if has_backlog { BACKLOG_TIMEOUT } else { FILL_TIMEOUT };
-    let filled_in_time = wait_until(fill_max, || are_filled() || shared.is_finished()).await;
+    let is_over = || are_filled() || shared.is_finished();
     // A bounded queue may accept fewer messages, and is then as full as it gets. But a backlog must be complete.
-    if has_backlog && !filled_in_time {
-        return Err(RunError::Unreachable(format!(
-            "the backlog was not complete after {} seconds: lower --prefill, or see the log of the broker",
-            BACKLOG_TIMEOUT.as_secs()
-        )));
+    if let Some(backlog) = flows.iter().find(|flow| flow.is_prefilled()) {
+        let (mut filled, mut waited) = (0, Duration::ZERO);
+        while !wait_until(BACKLOG_CHECK_INTERVAL, is_over).await {
+            waited += BACKLOG_CHECK_INTERVAL;
+            if std::mem::replace(&mut filled, backlog.filled()) == filled || waited >= BACKLOG_TIMEOUT {
+                return Err(RunError::Unreachable(format!(
+                    "the backlog had only {filled} messages after {} seconds: lower --prefill, or see the log of the broker",
+                    waited.as_secs()
+                )));
+            }
+        }
+    } else {
+        wait_until(FILL_TIMEOUT, is_over).await;
     }
     if flows.iter().any(|flow| flow.kind == FlowKind::Parked) {
         sleep(PARKED_PAUSE).await;
@@ -339,9 +350,15 @@ impl Drain {
         };
         let lease_ns = core.plan.lease().map_or(0, nanos);
         let has_been_quiet = |time| core.now_ns >= self.since_ns + lease_ns + nanos(time);
+        let is_hopeless = shared.denial().is_some() || refusal_of_all_pops(shared, flows).is_some();
+        let is_spooled = |flow: &Arc<Flow>| flow.is_consumed_to_the_end() && flow.ledger.still_buffered() > 0;
         let is_quiet = has_been_quiet(if reads_back { READ_QUIET_TIMEOUT } else { QUIET_TIMEOUT })
-            && (has_been_quiet(SILENCE_TIMEOUT) || shared.denial().is_some() || flows.iter().all(has_no_more));
+            && (has_been_quiet(SILENCE_TIMEOUT) || is_hopeless || flows.iter().all(has_no_more))
+            && (has_been_quiet(SPOOL_TIMEOUT) || is_hopeless || !flows.iter().any(is_spooled));
         if is_over || (shared.all_have_sent() && (missing == 0 || is_quiet)) {
+            if !flows.iter().all(has_no_more) {
+                shared.note_silence();
+            }
             shared.finish();
         }
     }

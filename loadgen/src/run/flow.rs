@@ -155,6 +155,11 @@ impl Flow {
         !matches!(self.kind, FlowKind::Push | FlowKind::Pop)
     }
 
+    /// Whether its consumers go on after the measured part, so that they get what arrives late.
+    pub(super) fn is_consumed_to_the_end(&self) -> bool {
+        self.must_deliver_all() && self.kind != FlowKind::Backlog
+    }
+
     /// Whether the messages that are missing at the end are lost. A backlog may outlast the run.
     pub(super) fn has_lost_the_rest(&self, plan: &Plan) -> bool {
         // One leader may have no more while another still delivers.
@@ -236,6 +241,10 @@ impl Flow {
 
     pub(super) fn note_filled(&self, messages: u64) {
         self.filled.fetch_add(messages, Ordering::Relaxed);
+    }
+
+    pub(super) fn filled(&self) -> u64 {
+        self.filled.load(Ordering::Relaxed)
     }
 
     pub(super) fn note_popped(&self, messages: u64, now_ns: u64) {

@@ -1,12 +1,24 @@
 //! Decides which findings of a run are faults, and which ones its protocol allows after a failure.
 
-use std::{collections::BTreeMap, sync::Arc, thread, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    thread,
+    time::{Duration, Instant},
+};
 
 use super::{
     control::{Control, Failure},
     flow::Flow,
+    shared::Shared,
 };
-use crate::{Plan, driver::Source, outcome::Findings, payload, plan::DriverKind};
+use crate::{
+    Plan,
+    driver::Source,
+    outcome::Findings,
+    payload,
+    plan::{DriverKind, Scenario},
+};
 
 /// The maximum number of messages in a pop that searches a queue, and of partitions that they come from.
 const SEARCH_BATCH: usize = 1_000;
@@ -15,17 +27,48 @@ const SEARCH_BATCH: usize = 1_000;
 const SEARCH_ATTEMPTS: usize = 5;
 const SEARCH_PAUSE: Duration = Duration::from_secs(1);
 
+/// How long a run waits for messages in a spool while none arrives.
+pub(super) const SPOOL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The code with which the broker has refused pops, if it has served none. Then it cannot be said to have lost anything.
+pub(super) fn refusal_of_all_pops<'a>(shared: &'a Shared, flows: &[Arc<Flow>]) -> Option<&'a str> {
+    shared.refusal_without_delivery().filter(|_| !flows.iter().any(|flow| flow.was_empty_since(1)))
+}
+
+/// Waits for spooled messages that no consumer has waited for, since they would create their queues again. Returns how
+/// many messages of all flows have not come out of a spool.
+pub(super) fn wait_for_spools(plan: &Plan, flows: &[Arc<Flow>]) -> u64 {
+    // The search takes no leases.
+    let plan = &Plan { scenario: Scenario::DurablePop, ..plan.clone() };
+    for flow in flows.iter().filter(|flow| !flow.is_consumed_to_the_end()) {
+        let mut last_found = Instant::now();
+        while flow.ledger.still_buffered() > 0 && last_found.elapsed() < SPOOL_TIMEOUT {
+            let mut found = 0;
+            // The database may still be away.
+            let _ = search(plan, flow, &mut found);
+            if found > 0 {
+                last_found = Instant::now();
+            } else {
+                thread::sleep(SEARCH_PAUSE);
+            }
+        }
+    }
+    flows.iter().map(|flow| flow.ledger.still_buffered()).sum()
+}
+
 /// Returns the faults, and what is tolerated. The queues must still exist. A search in them that fails is added to
 /// `errors`.
 pub(super) fn findings(
     plan: &Plan,
     flows: &[Arc<Flow>],
     has_failed_over: bool,
+    has_spooled: bool,
     errors: &mut BTreeMap<String, u64>,
 ) -> (Findings, Findings) {
     let (mut faults, mut tolerated) = (Findings::default(), Findings::default());
     for flow in flows {
         let (mut found, mut allowed) = (flow.ledger.findings(), flow.ledger.repeated_by_retries());
+        found.lost = found.lost.saturating_sub(flow.ledger.still_buffered());
         if !flow.has_lost_the_rest(plan) {
             found.lost = 0;
         }
@@ -46,6 +89,10 @@ pub(super) fn findings(
             // A consumer's new leader may deliver again.
             allowed.duplicated += std::mem::take(&mut found.duplicated);
         }
+        if has_failed_over && has_spooled {
+            // A push at the next broker overtakes those in the spool of the last one.
+            allowed.reordered += std::mem::take(&mut found.reordered);
+        }
         faults += found;
         tolerated += allowed;
     }
@@ -59,7 +106,7 @@ fn missing_but_stored(plan: &Plan, flow: &Flow, errors: &mut BTreeMap<String, u6
             Ok(()) => break,
             Err(_) if attempt < SEARCH_ATTEMPTS => thread::sleep(SEARCH_PAUSE),
             Err(failure) => {
-                let code = if let Failure::Refused(code) = &failure { code } else { "no answer" };
+                let code = if let Failure::Refused(code, _) = &failure { code } else { "no answer" };
                 errors.insert(format!("cannot check whether the lost messages are still stored ({code})"), 1);
             }
         }

@@ -34,11 +34,12 @@ impl Link {
         self.socket.read(buffer).map_err(|_| Loss::Disconnected)
     }
 
-    /// Passes on the events that the bytes of a read complete, except the answer to the handshake.
-    pub(super) fn decode(&mut self, read: &[u8], mut on: impl FnMut(Event<'_>)) -> Result<(), Loss> {
+    /// Passes on the events that the bytes of a read complete, except the answer to the handshake. Each comes with
+    /// whether that answer is still missing.
+    pub(super) fn decode(&mut self, read: &[u8], mut on: impl FnMut(Event<'_>, bool)) -> Result<(), Loss> {
         let mut on_event = |event: Event<'_>| match event {
             Event::Answered { .. } if self.is_in_handshake => self.is_in_handshake = false,
-            event => on(event),
+            event => on(event, self.is_in_handshake),
         };
         let decoded = if self.input.is_empty() {
             self.driver.decode(read, &mut on_event).map(|taken| self.input.extend_from_slice(&read[taken..]))

@@ -19,6 +19,7 @@ mod link;
 mod metadata;
 mod pace;
 mod partitions;
+mod reasons;
 mod role;
 mod setup;
 mod shared;
@@ -34,6 +35,7 @@ use std::{
 use queen_runtime::{Executor, ExecutorError, ExecutorOptions, JoinHandle};
 use rustix::process::{Resource, getrlimit, setrlimit};
 
+pub(crate) use self::reasons::with_words;
 use self::{core::RateShare, executor::Setup, flow::Flow, shared::Shared, sizes::Sizes};
 use crate::{Outcome, Plan, outcome::Gap, payload, plan::Scenario, random::Random};
 
@@ -83,6 +85,8 @@ pub struct Snapshot {
     pub received: u64,
     /// Errors since then.
     pub errors: u64,
+    /// Messages that went to a spool, also before then.
+    pub buffered: u64,
     /// Latency percentiles since then, in nanoseconds: the median, the 99th and the 99.9th.
     pub p50_ns: u64,
     /// See `p50_ns`.
@@ -165,7 +169,7 @@ impl Running {
         self.shared.interrupt();
     }
 
-    /// Whether its executors have ended. Then [`join`](Self::join) only waits until the queues are removed.
+    /// Whether its executors have ended. Then [`join`](Self::join) only waits for spools, and until the queues are removed.
     #[must_use]
     pub fn is_finished(&self) -> bool {
         self.shared.all_have_ended()
@@ -179,21 +183,38 @@ impl Running {
     pub fn join(self) -> Result<Outcome, RunError> {
         let ends: Vec<_> = self.executors.into_iter().map(JoinHandle::join).collect();
         let mut totals = self.shared.totals();
+        let has_spooled = totals.buffered > 0;
+        let still_buffered = if has_spooled && self.shared.denial().is_none() {
+            judge::wait_for_spools(&self.plan, &self.flows)
+        } else {
+            0
+        };
+        let has_failed_over = self.shared.failover_ns().is_some();
         let (findings, tolerated) =
-            judge::findings(&self.plan, &self.flows, self.shared.failover_ns().is_some(), &mut totals.errors);
+            judge::findings(&self.plan, &self.flows, has_failed_over, has_spooled, &mut totals.errors);
         let left_behind = setup::clean_up(&self.plan, &self.flows);
         let denied = self.shared.denial().and_then(|code| denial::of_code(&self.plan, &self.plan.urls(), code));
         let denied = denied.map(|text| RunError::Denied(format!("the run was ended early: {text}")));
-        if let Some(error) =
-            denied.or_else(|| ends.into_iter().find_map(|end| end.unwrap_or_else(|error| Err(failed(&error))).err()))
-        {
-            return Err(error.and(left_behind));
+        let unread = judge::refusal_of_all_pops(&self.shared, &self.flows).filter(|_| findings.lost > 0);
+        let unread =
+            unread.map(|code| format!("{} refused every pop with {code:?}, so nothing was checked", self.plan.urls()));
+        let obstacle = self.shared.obstacle().map(str::to_owned).or(unread).map(RunError::Unreachable);
+        let broken = ends.into_iter().find_map(|end| end.unwrap_or_else(|error| Err(failed(&error))).err());
+        let reasons = self.shared.reasons.take();
+        if let Some(error) = denied.or(obstacle).or(broken) {
+            return Err(error.and(reasons::clause(reasons, totals.warmup_errors.into_keys())).and(left_behind));
         }
         Ok(Outcome {
             measured: self.shared.measured().unwrap_or_default(),
             sent: totals.sent,
             received: totals.received,
             errors: totals.errors,
+            warmup_errors: totals.warmup_errors,
+            reasons,
+            buffered: totals.buffered,
+            still_buffered,
+            ended_in_silence: self.shared.has_ended_in_silence(),
+            brokers: totals.brokers,
             findings,
             tolerated,
             // This scenario ends with its last push, and all of its messages count.

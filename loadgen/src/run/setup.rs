@@ -62,8 +62,8 @@ fn queues(flows: &[Arc<Flow>]) -> Vec<Queue> {
 
 /// Opens a connection. If a Kafka listener wants another mechanism or no token at all, the plan is changed to that.
 fn log_in(plan: &mut Plan) -> Result<Control, Failure> {
-    let code = match Control::open(plan, 0) {
-        Err(Failure::Refused(code)) => code,
+    let (code, words) = match Control::open(plan, 0) {
+        Err(Failure::Refused(code, words)) => (code, words),
         opened => return opened,
     };
     let (credentials, unsupported) = (&mut plan.credentials, ErrorCode::UNSUPPORTED_SASL_MECHANISM.to_string());
@@ -71,10 +71,10 @@ fn log_in(plan: &mut Plan) -> Result<Control, Failure> {
     if (code == unsupported || code == LOGIN_REFUSED) && credentials.mechanisms.len() > 1 {
         credentials.mechanisms.remove(0);
     } else if code != ErrorCode::ILLEGAL_SASL_STATE.to_string() || credentials.token.take().is_none() {
-        return Err(Failure::Refused(code));
+        return Err(Failure::Refused(code, words));
     }
     match log_in(plan) {
-        Err(Failure::Refused(next)) if next == unsupported => Err(Failure::Refused(code)),
+        Err(Failure::Refused(next, _)) if next == unsupported => Err(Failure::Refused(code, words)),
         opened => opened,
     }
 }
@@ -89,7 +89,7 @@ fn wait_until_ready(plan: &Plan, controls: &mut [Control], queue: &str, partitio
     };
     loop {
         match check() {
-            Err(Failure::Refused(code)) if !denial::is_final(&code) && Instant::now() < deadline => {
+            Err(Failure::Refused(code, _)) if !denial::is_final(&code) && Instant::now() < deadline => {
                 thread::sleep(READY_INTERVAL)
             }
             result => return result,
@@ -123,6 +123,9 @@ fn create_groups(plan: &Plan, control: &mut Control, flow: &Flow, queue: &str) -
 pub(super) fn clean_up(plan: &Plan, flows: &[Arc<Flow>]) -> Option<String> {
     let mut queues = queues(flows);
     queues.extend(flows.iter().flat_map(|flow| flow.inboxes_to_remove(plan)).map(|inbox| (inbox, 1)));
+    if flows.iter().any(|flow| flow.ledger.still_buffered() > 0) {
+        return Some(left_behind(&queues, "messages in a spool would create them again. Delete them once it is empty"));
+    }
     remove(plan, &queues)
 }
 
@@ -135,11 +138,11 @@ fn remove(plan: &Plan, queues: &[Queue]) -> Option<String> {
         let mut control = Control::open_any(plan)?;
         while let [queue @ (name, partitions), others @ ..] = rest {
             match control.ask(|driver, out| driver.remove(name, *partitions, out)) {
-                Err(Failure::Refused(code))
+                Err(Failure::Refused(code, words))
                     if denial::is_forbidden(&code)
                         && matches!(plan.driver, DriverKind::Durable | DriverKind::Kafka) =>
                 {
-                    control.ask(|driver, out| driver.expire(name, out)).map_err(|_| Failure::Refused(code))?;
+                    control.ask(|driver, out| driver.expire(name, out)).map_err(|_| Failure::Refused(code, words))?;
                     emptied.push(queue.clone());
                 }
                 removed => removed?,
@@ -153,12 +156,18 @@ fn remove(plan: &Plan, queues: &[Queue]) -> Option<String> {
         Ok(()) => {
             "only an admin or a user with Delete may delete durable queues. Retention removes their messages".to_owned()
         }
-        Err(Failure::Refused(code)) => format!("the broker refused to remove them with {code:?}"),
+        Err(Failure::Refused(code, words)) => {
+            let words = words.map_or_else(String::new, |words| format!(" ({words})"));
+            format!("the broker refused to remove them with {code:?}{words}")
+        }
         Err(_) => "the broker did not answer".to_owned(),
     };
     emptied.extend_from_slice(rest);
-    let names: Vec<_> = emptied.iter().take(NAMED_MAX).map(|(name, _)| name.as_str()).collect();
-    let more =
-        if emptied.len() > NAMED_MAX { format!(" and {} more", emptied.len() - NAMED_MAX) } else { String::new() };
-    Some(format!("queues are left behind ({}{more}): {why}", names.join(", ")))
+    Some(left_behind(&emptied, &why))
+}
+
+fn left_behind(queues: &[Queue], why: &str) -> String {
+    let names: Vec<_> = queues.iter().take(NAMED_MAX).map(|(name, _)| name.as_str()).collect();
+    let more = if queues.len() > NAMED_MAX { format!(" and {} more", queues.len() - NAMED_MAX) } else { String::new() };
+    format!("queues are left behind ({}{more}): {why}", names.join(", "))
 }

@@ -1,6 +1,6 @@
 //! The state that all executors of a run share: when it begins and ends, its progress, and the counts of each second.
 //!
-//! Only the windows of the ledger are accessed for each message; nothing here is.
+//! Only the windows of the ledger are written for each message; nothing here is.
 
 use std::{
     collections::BTreeMap,
@@ -13,7 +13,7 @@ use std::{
 
 use queen_runtime::monotonic_ns;
 
-use super::Snapshot;
+use super::{Snapshot, reasons::Reasons};
 use crate::{
     outcome::Second,
     recorder::{Slice, Totals},
@@ -49,6 +49,14 @@ pub(super) struct Shared {
     finished: AtomicBool,
     /// The code with which the broker has refused the token, if it has.
     denial: OnceLock<String>,
+    /// Why else the run cannot go on, if so.
+    obstacle: OnceLock<String>,
+    pub(super) reasons: Reasons,
+    /// Whether any connection has got a message, and the code of the first refusal that a consumer has got.
+    has_delivered: AtomicBool,
+    consumer_refusal: OnceLock<String>,
+    /// See [`Outcome::ended_in_silence`](crate::Outcome::ended_in_silence).
+    ended_in_silence: AtomicBool,
     /// When a link to a broker of a cluster was last lost or refused; 0 if never.
     failover_ns: AtomicU64,
     /// The totals of each executor.
@@ -78,6 +86,11 @@ impl Shared {
             interrupted: AtomicBool::new(false),
             finished: AtomicBool::new(false),
             denial: OnceLock::new(),
+            obstacle: OnceLock::new(),
+            reasons: Reasons::default(),
+            has_delivered: AtomicBool::new(false),
+            consumer_refusal: OnceLock::new(),
+            ended_in_silence: AtomicBool::new(false),
             failover_ns: AtomicU64::new(0),
             progress: (0..executors).map(|_| Mutex::default()).collect(),
             seconds: Mutex::default(),
@@ -153,6 +166,40 @@ impl Shared {
         self.denial.get().map(String::as_str)
     }
 
+    /// Ends the run, because it is not possible. The text says why.
+    pub(super) fn abort(&self, text: String) {
+        self.obstacle.get_or_init(|| text);
+        self.finish();
+    }
+
+    pub(super) fn obstacle(&self) -> Option<&str> {
+        self.obstacle.get().map(String::as_str)
+    }
+
+    /// Only the first call writes, so that executors do not contend.
+    pub(super) fn note_delivery(&self) {
+        if !self.has_delivered.load(Ordering::Relaxed) {
+            self.has_delivered.store(true, Ordering::Relaxed);
+        }
+    }
+
+    pub(super) fn note_consumer_refusal(&self, code: &str) {
+        self.consumer_refusal.get_or_init(|| code.to_owned());
+    }
+
+    /// The code with which a consumer was refused, unless any has got a message.
+    pub(super) fn refusal_without_delivery(&self) -> Option<&str> {
+        self.consumer_refusal.get().filter(|_| !self.has_delivered.load(Ordering::Relaxed)).map(String::as_str)
+    }
+
+    pub(super) fn note_silence(&self) {
+        self.ended_in_silence.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn has_ended_in_silence(&self) -> bool {
+        self.ended_in_silence.load(Ordering::Relaxed)
+    }
+
     pub(super) fn note_failover(&self, now_ns: u64) {
         self.failover_ns.fetch_max(now_ns, Ordering::Relaxed);
     }
@@ -224,6 +271,7 @@ impl Shared {
             sent: totals.sent,
             received: totals.received,
             errors: totals.errors.values().sum(),
+            buffered: totals.buffered,
             p50_ns: quantile(0.5),
             p99_ns: quantile(0.99),
             p999_ns: quantile(0.999),

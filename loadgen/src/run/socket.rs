@@ -107,7 +107,7 @@ pub(super) fn skip_greeting(stream: &mut impl Read) -> io::Result<()> {
     const READS_MAX: usize = 1024;
     let mut chunk = [0; 4096];
     for _ in 0..READS_MAX {
-        match stream.read(&mut chunk)? {
+        match BeforeTls(stream).read(&mut chunk)? {
             0 => return Err(ErrorKind::UnexpectedEof.into()),
             bytes if chunk[..bytes].contains(&b'\n') => return Ok(()),
             _ => {}
@@ -119,7 +119,7 @@ pub(super) fn skip_greeting(stream: &mut impl Read) -> io::Result<()> {
 /// Does the handshake of TLS, or goes on with it after `WouldBlock`.
 pub(super) fn shake_hands(session: &mut ClientConnection, stream: &mut (impl Read + Write)) -> io::Result<()> {
     while session.is_handshaking() || session.wants_write() {
-        session.complete_io(stream)?;
+        session.complete_io(&mut BeforeTls(stream))?;
     }
     Ok(())
 }
@@ -132,6 +132,32 @@ fn unless_blocked<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(None),
         result => result.map(Some),
+    }
+}
+
+/// A stream on which TLS has not begun. A NATS server with too many connections says so there, in plain text. That
+/// becomes an error of the kind `ConnectionRefused`.
+struct BeforeTls<'a, S>(&'a mut S);
+
+impl<S: Read> Read for BeforeTls<'_, S> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let bytes = self.0.read(buffer)?;
+        let Some(rest) = buffer[..bytes].split(|&byte| byte == b'\n').find_map(|line| line.strip_prefix(b"-ERR '"))
+        else {
+            return Ok(bytes);
+        };
+        let reason = rest.split(|&byte| byte == b'\'').next().unwrap_or_default();
+        Err(io::Error::new(ErrorKind::ConnectionRefused, reason.escape_ascii().to_string()))
+    }
+}
+
+impl<S: Write> Write for BeforeTls<'_, S> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
     }
 }
 

@@ -129,7 +129,8 @@ fn subtitle(reports: &[(String, Report)]) -> String {
 
 fn rate_chart(area: &Area, reports: &[(String, Report)]) -> DrawResult {
     let curve = |name: &str, colour, report: &Report, of: fn(&Latency) -> f64| {
-        let mut steps: Vec<_> = report.ramp.iter().filter(|step| of(&step.latency_us) > 0.0).collect();
+        let mut steps: Vec<_> =
+            report.ramp.iter().filter(|step| !step.repeated && of(&step.latency_us) > 0.0).collect();
         steps.sort_by(|a, b| a.rate_per_s.total_cmp(&b.rate_per_s));
         let points: Vec<_> = steps.iter().map(|step| (step.rate_per_s, of(&step.latency_us))).collect();
         let mark = steps.iter().rposition(|step| step.held).map(|at| points[at]);

@@ -37,7 +37,7 @@ impl Role for Caller {
                 Reply::Corrupt => _ = self.in_flight.pop_front(),
                 Reply::Stray => {}
             },
-            Event::Answered { .. } => {}
+            Event::Buffered | Event::Answered { .. } => {}
             Event::Refused { code } | Event::Unavailable { code } | Event::PartRefused { code } => {
                 core.recorder.failed(code, core.now_ns, 1);
                 // With one call at a time, it is clear which one has failed.

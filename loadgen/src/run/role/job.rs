@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use super::{Loss, POP_WAIT_MS, Role, pop::verified_header};
+use super::{Loss, POP_WAIT_MS, Role, note_refusal, pop::verified_header};
 use crate::{
     check::Arrival,
     driver::{Batch, Driver, Event, Source},
@@ -105,10 +105,14 @@ impl Role for JobWorker {
             Event::Message { reply_to: None, .. } => core.recorder.failed("no_lease", core.now_ns, 1),
             Event::Answered { .. } => match self.request.take() {
                 Some((Request::Pop, sent_ns)) if self.receipts.is_empty() => self.flow.note_empty(sent_ns),
-                Some((Request::Ack, _)) => self.on_acked(core),
+                Some((Request::Ack, sent_ns)) => {
+                    core.recorder.responded(sent_ns, core.now_ns);
+                    self.on_acked(core);
+                }
                 _ => {}
             },
             Event::Refused { code } | Event::Unavailable { code } => {
+                note_refusal(event, core);
                 let was_ack = matches!(self.request.take(), Some((Request::Ack, _)));
                 if was_ack {
                     self.is_ack_in_doubt |= matches!(event, Event::Unavailable { .. });
@@ -122,6 +126,7 @@ impl Role for JobWorker {
                 self.free_at_ns = self.free_at_ns.max(core.now_ns + REFUSAL_PAUSE_NS);
             }
             Event::PartRefused { code } => core.recorder.failed(code, core.now_ns, 1),
+            Event::Buffered => {}
         }
     }
 

@@ -44,6 +44,8 @@ pub(super) enum Loss {
     Garbled,
     /// A broker of a cluster has said, with this code, that it cannot serve now.
     Unavailable(String),
+    /// The broker has refused the handshake with this code, as when it has too many connections.
+    Refused(String),
     /// It could not be reopened.
     NotConnected,
     /// The run is over.
@@ -57,7 +59,7 @@ impl Loss {
             Self::Timeout => "timeout",
             Self::Disconnected => "disconnected",
             Self::Garbled => "garbled",
-            Self::Unavailable(code) => code,
+            Self::Unavailable(code) | Self::Refused(code) => code,
             Self::NotConnected => "not_connected",
             Self::End => "unanswered",
         }
@@ -94,6 +96,13 @@ pub(super) trait Role {
     /// Whether it will not send anything more.
     fn is_exhausted(&self) -> bool {
         false
+    }
+}
+
+/// Notes that a consumer's request has failed, unless the broker expects that to pass.
+fn note_refusal(event: Event<'_>, core: &Core) {
+    if let Event::Refused { code } = event {
+        core.shared.note_consumer_refusal(code);
     }
 }
 

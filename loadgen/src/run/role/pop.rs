@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use super::{Loss, POP_WAIT_MS, Role};
+use super::{Loss, POP_WAIT_MS, Role, note_refusal};
 use crate::{
     check::{Arrival, ReaderOrder},
     driver::{AnswerCount, Driver, Event, PREFETCH, Source},
@@ -150,11 +150,13 @@ impl Role for Popper {
                 }
             }
             Event::Refused { code } | Event::Unavailable { code } => {
+                note_refusal(event, core);
                 core.recorder.failed(code, core.now_ns, 1);
                 self.on_answer(core);
                 self.is_paused = !self.is_paced;
             }
             Event::PartRefused { code } => core.recorder.failed(code, core.now_ns, 1),
+            Event::Buffered => {}
         }
     }
 
@@ -173,8 +175,12 @@ impl Role for Popper {
             partitions_max: flow.partitions_per_pop(),
             group: self.group,
         };
-        // A second parked pop on this connection would only wait behind the first one.
-        let depth = if flow.kind == FlowKind::Parked || core.plan.driver.pops_serially() { 1 } else { core.plan.depth };
+        // With one message at a time, a second pop would only wait behind the first one.
+        let depth = if matches!(flow.kind, FlowKind::Parked | FlowKind::Pipe) || core.plan.driver.pops_serially() {
+            1
+        } else {
+            core.plan.depth
+        };
         while self.in_flight.len() < depth {
             let due_ns = match self.is_paced {
                 true => match core.take(self.pacer, self.slot) {

@@ -43,7 +43,7 @@ pub(super) struct PushRequest {
 pub(super) struct Push {
     queue: usize,
     pub(super) due_ns: u64,
-    sent_ns: u64,
+    pub(super) sent_ns: u64,
     pub(super) parts: Vec<Part>,
 }
 
@@ -143,6 +143,13 @@ impl Producer {
     /// How many pushes are not answered yet, on all links together.
     pub(super) fn pending(&self) -> usize {
         self.unsent.len() + self.in_flight.iter().map(VecDeque::len).sum::<usize>()
+    }
+
+    /// Records that the oldest push went to the spool.
+    pub(super) fn on_buffered(&self, flow: &Flow, core: &mut Core) {
+        let Some(push) = self.in_flight[self.link].front() else { return };
+        push.parts.iter().for_each(|part| flow.ledger.mark_buffered(self.id, part.key, part.numbers.clone()));
+        core.recorder.buffered(push.count());
     }
 
     /// Removes the oldest push, because it is answered.

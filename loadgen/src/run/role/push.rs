@@ -96,15 +96,16 @@ impl Role for Pusher {
 
     fn on_event(&mut self, event: Event<'_>, core: &mut Core) {
         match event {
+            Event::Buffered => self.producer.on_buffered(&self.flow, core),
             Event::Answered { pushed } => {
                 let Some(push) = self.producer.on_answer() else { return };
+                core.recorder.responded(push.sent_ns, core.now_ns);
                 if pushed != push.count() {
+                    self.producer.mark_unconfirmed(&push, &self.flow);
                     core.recorder.failed("short_push", core.now_ns, 1);
                 }
                 if matches!(self.flow.kind, FlowKind::Push | FlowKind::Log) {
                     core.recorder.received(push.due_ns, core.now_ns, pushed);
-                    // The client has waited for those that were spooled, too.
-                    core.recorder.waited(push.due_ns, core.now_ns, push.count().saturating_sub(pushed));
                     push.parts
                         .iter()
                         .for_each(|part| self.flow.gaps.serve(0, part.partition, push.due_ns, core.now_ns));
@@ -123,7 +124,8 @@ impl Role for Pusher {
 
     fn send(&mut self, driver: &mut dyn Driver, out: &mut Vec<u8>, core: &mut Core) {
         let flow = &*self.flow;
-        while self.producer.pending() < core.plan.depth && !self.targets.are_exhausted(flow) {
+        let depth = if self.gate.is_some() { 1 } else { core.plan.depth };
+        while self.producer.pending() < depth && !self.targets.are_exhausted(flow) {
             if let Some(gate) = &mut self.gate
                 && !gate.is_open(flow, self.producer.id, core)
             {

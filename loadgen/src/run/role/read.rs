@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::{Loss, Role, pop::verified_header};
+use super::{Loss, Role, note_refusal, pop::verified_header};
 use crate::{
     driver::{Driver, Event, Source},
     run::{core::Core, flow::Flow},
@@ -50,11 +50,13 @@ impl Role for Reader {
                 }
             }
             Event::Refused { code } | Event::Unavailable { code } => {
+                note_refusal(event, core);
                 core.recorder.failed(code, core.now_ns, 1);
                 self.sent_ns = None;
                 self.is_paused = true;
             }
             Event::PartRefused { code } => core.recorder.failed(code, core.now_ns, 1),
+            Event::Buffered => {}
         }
     }
 

@@ -71,7 +71,10 @@ impl Requester {
 
     fn on_answer(&mut self, core: &mut Core) {
         self.state = match self.state {
-            RequestState::Pushing => RequestState::Pushed,
+            RequestState::Pushing => {
+                core.recorder.responded(self.current.sent_ns, core.now_ns);
+                RequestState::Pushed
+            }
             RequestState::Popping => RequestState::Pushed,
             RequestState::ReplyPopped | RequestState::ReplyReceived => RequestState::Idle,
             RequestState::Requesting => {
@@ -122,6 +125,11 @@ impl Role for Requester {
                 }
             }
             Event::PartRefused { code } => core.recorder.failed(code, core.now_ns, 1),
+            Event::Buffered => {
+                let number = self.current.number;
+                self.requests.flow.ledger.mark_buffered(self.requests.producer, 0, number..number + 1);
+                core.recorder.buffered(1);
+            }
         }
     }
 

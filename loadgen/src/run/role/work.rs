@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Loss, POP_WAIT_MS, Role, pop::verified_header};
+use super::{Loss, POP_WAIT_MS, Role, note_refusal, pop::verified_header};
 use crate::{
     driver::{AnswerCount, Batch, Destination, Driver, Event, Replies, RoundTrip, Source},
     run::{
@@ -25,6 +25,8 @@ pub(super) struct Worker {
     sent_ns: u64,
     /// Replies that are not sent yet.
     replies: Replies,
+    /// The requesters and the numbers of the requests that it has popped last.
+    popped: Vec<(usize, u64)>,
     /// One of these replies, as a push.
     batch: Batch,
 }
@@ -54,6 +56,7 @@ impl Worker {
             is_paused: false,
             sent_ns: 0,
             replies: Replies::default(),
+            popped: Vec::new(),
             batch: Batch::default(),
         }
     }
@@ -63,6 +66,7 @@ impl Worker {
         match self.steps {
             RoundTrip::PushPop => {
                 let Some(header) = verified_header(message, flow) else { return };
+                self.popped.push((header.producer as usize, header.sequence));
                 let number = self.has_new_inboxes.then_some(header.sequence);
                 self.replies.add(|out| flow.append_inbox(header.producer.into(), number, out), message);
             }
@@ -86,8 +90,20 @@ impl Role for Worker {
     fn on_event(&mut self, event: Event<'_>, core: &mut Core) {
         match event {
             Event::Message { payload, reply_to } => self.on_message(payload, reply_to, core),
-            Event::Answered { .. } => self.on_answer(),
+            Event::Buffered => {
+                let WorkerState::Replying(left) = self.state else { return };
+                let (producer, number) = self.popped[self.popped.len() - left];
+                self.flow.ledger.mark_buffered(producer, 0, number..number + 1);
+                core.recorder.buffered(1);
+            }
+            Event::Answered { .. } => {
+                if matches!(self.state, WorkerState::Replying(_)) {
+                    core.recorder.responded(self.sent_ns, core.now_ns);
+                }
+                self.on_answer();
+            }
             Event::Refused { code } | Event::Unavailable { code } => {
+                note_refusal(event, core);
                 core.recorder.failed(code, core.now_ns, 1);
                 self.on_answer();
                 self.is_paused = true;
@@ -115,6 +131,7 @@ impl Role for Worker {
         self.sent_ns = core.now_ns;
         self.state = match self.steps {
             RoundTrip::PushPop if self.replies.is_empty() => {
+                self.popped.clear();
                 driver.pop(source, batch, POP_WAIT_MS, out);
                 WorkerState::Popping
             }
