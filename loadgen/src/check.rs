@@ -418,6 +418,19 @@ mod tests {
     }
 
     #[test]
+    fn a_buffered_message_is_awaited_by_each_group_and_hides_no_other_loss() {
+        let ledger = Ledger::new(1, 1, 2, true);
+        ledger.record_sent(0, 0, 4);
+        ledger.record_arrival(0, 0, 0, 1).unwrap();
+        ledger.mark_buffered(0, 0, 1..3);
+        assert_eq!((ledger.still_buffered(), ledger.missing()), (3, 7));
+        for (group, number) in [(0, 2), (1, 1), (1, 2)] {
+            ledger.record_arrival(group, 0, 0, number).unwrap();
+        }
+        assert_eq!((ledger.still_buffered(), ledger.missing()), (0, 4));
+    }
+
+    #[test]
     fn the_order_of_a_reader_ignores_messages_that_it_misses() {
         let mut order = ReaderOrder::default();
         let seen = [(0, 0, 5), (0, 1, 3), (0, 0, 9), (1, 0, 2), (0, 0, 8), (0, 0, 10)];

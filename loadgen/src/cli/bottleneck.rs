@@ -95,6 +95,19 @@ mod tests {
     }
 
     #[test]
+    fn the_advice_names_only_flags_that_the_scenario_uses() {
+        for (scenario, flags) in [
+            ("'push'", "--connections or --depth"),
+            ("'request-reply'", "--pairs or --depth"),
+            ("'fan-out'", "--depth"),
+            ("'durable-pop'\ntarget = 'kafka://127.0.0.1'", "--queues"),
+        ] {
+            let advice = Bottleneck::Connections.advice(&plan(&format!("scenario = {scenario}")));
+            assert!(advice.contains(&format!("Raise {flags};")), "{advice}");
+        }
+    }
+
+    #[test]
     fn a_saturated_executor_or_a_long_wait_before_sending_is_named() {
         let of = |busy_share, timer_wait_ms, connection_wait_ms| {
             let [timer_wait, connection_wait] = [timer_wait_ms, connection_wait_ms].map(Duration::from_millis);

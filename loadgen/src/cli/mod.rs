@@ -117,7 +117,8 @@ fn run_scenario(args: RunArgs) -> Result<ExitCode, CliError> {
     }
     let plan = settings.plan()?;
     let mut unused = unused::of(&settings, &plan);
-    if let Some(path) = args.sla.as_deref().filter(|path| *path != Path::new(scenario)) {
+    // A pipe cannot be read twice.
+    if let Some(path) = args.sla.as_deref().filter(|path| path.is_file() && *path != Path::new(scenario)) {
         unused.extend(unused::of_sla_file(path)?);
     }
     if !args.watch.quiet {

@@ -150,7 +150,8 @@ async fn begin(
             waited += BACKLOG_CHECK_INTERVAL;
             if std::mem::replace(&mut filled, backlog.filled()) == filled || waited >= BACKLOG_TIMEOUT {
                 return Err(RunError::Unreachable(format!(
-                    "the backlog had only {filled} messages after {} seconds: lower --prefill, or see the log of the broker",
+                    "the backlog had only {filled} messages after {} seconds: lower --prefill, or see the log of the \
+                     broker",
                     waited.as_secs()
                 )));
             }

@@ -35,9 +35,12 @@ pub(super) fn refusal_of_all_pops<'a>(shared: &'a Shared, flows: &[Arc<Flow>]) -
     shared.refusal_without_delivery().filter(|_| !flows.iter().any(|flow| flow.was_empty_since(1)))
 }
 
-/// Waits for spooled messages that no consumer has waited for, since they would create their queues again. Returns how
-/// many messages of all flows have not come out of a spool.
-pub(super) fn wait_for_spools(plan: &Plan, flows: &[Arc<Flow>]) -> u64 {
+/// Waits for spooled messages that no consumer has waited for, since they would create their queues again.
+pub(super) fn wait_for_spools(plan: &Plan, flows: &[Arc<Flow>]) {
+    for flow in flows.iter().filter(|flow| flow.ledger.still_buffered() > 0) {
+        // A requester that has timed out no longer pops its inbox. If this fails, its reply stays buffered.
+        let _ = search(plan, flow, &flow.inboxes_to_remove(plan), &mut 0);
+    }
     // The search takes no leases.
     let plan = &Plan { scenario: Scenario::DurablePop, ..plan.clone() };
     for flow in flows.iter().filter(|flow| !flow.is_consumed_to_the_end()) {
@@ -45,7 +48,7 @@ pub(super) fn wait_for_spools(plan: &Plan, flows: &[Arc<Flow>]) -> u64 {
         while flow.ledger.still_buffered() > 0 && last_found.elapsed() < SPOOL_TIMEOUT {
             let mut found = 0;
             // The database may still be away.
-            let _ = search(plan, flow, &mut found);
+            let _ = search(plan, flow, &flow.queues, &mut found);
             if found > 0 {
                 last_found = Instant::now();
             } else {
@@ -53,7 +56,6 @@ pub(super) fn wait_for_spools(plan: &Plan, flows: &[Arc<Flow>]) -> u64 {
             }
         }
     }
-    flows.iter().map(|flow| flow.ledger.still_buffered()).sum()
 }
 
 /// Returns the faults, and what is tolerated. The queues must still exist. A search in them that fails is added to
@@ -68,7 +70,6 @@ pub(super) fn findings(
     let (mut faults, mut tolerated) = (Findings::default(), Findings::default());
     for flow in flows {
         let (mut found, mut allowed) = (flow.ledger.findings(), flow.ledger.repeated_by_retries());
-        found.lost = found.lost.saturating_sub(flow.ledger.still_buffered());
         if !flow.has_lost_the_rest(plan) {
             found.lost = 0;
         }
@@ -84,7 +85,7 @@ pub(super) fn findings(
             driver if !driver.is_on_disk() => found.lost.min(flow.missing_after_failover()),
             _ => 0,
         };
-        found.lost -= allowed.lost;
+        found.lost = (found.lost - allowed.lost).saturating_sub(flow.ledger.still_buffered());
         if has_failed_over && plan.driver == DriverKind::JetStream {
             // A consumer's new leader may deliver again.
             allowed.duplicated += std::mem::take(&mut found.duplicated);
@@ -102,7 +103,7 @@ pub(super) fn findings(
 fn missing_but_stored(plan: &Plan, flow: &Flow, errors: &mut BTreeMap<String, u64>) -> u64 {
     let mut count = 0;
     for attempt in 1..=SEARCH_ATTEMPTS {
-        match search(plan, flow, &mut count) {
+        match search(plan, flow, &flow.queues, &mut count) {
             Ok(()) => break,
             Err(_) if attempt < SEARCH_ATTEMPTS => thread::sleep(SEARCH_PAUSE),
             Err(failure) => {
@@ -114,10 +115,10 @@ fn missing_but_stored(plan: &Plan, flow: &Flow, errors: &mut BTreeMap<String, u6
     count
 }
 
-/// Reads a flow's queues with a new consumer group, and counts the messages there that are missing in the ledger.
-fn search(plan: &Plan, flow: &Flow, count: &mut u64) -> Result<(), Failure> {
+/// Reads queues of a flow with a new consumer group, and counts the messages there that are missing in the ledger.
+fn search(plan: &Plan, flow: &Flow, queues: &[String], count: &mut u64) -> Result<(), Failure> {
     let mut control = Control::open_any(plan)?;
-    for queue in &flow.queues {
+    for queue in queues {
         let partitions_max = flow.partitions.min(SEARCH_BATCH);
         let source = Source { queue, partitions: flow.partitions, partitions_max, group: Some(plan.groups) };
         control.ask(|driver, out| driver.create_group(source, out))?;

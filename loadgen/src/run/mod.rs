@@ -169,7 +169,7 @@ impl Running {
         self.shared.interrupt();
     }
 
-    /// Whether its executors have ended. Then [`join`](Self::join) only waits for spools, and until the queues are removed.
+    /// Whether its executors have ended. Then [`join`](Self::join) only waits for spools and removes the queues.
     #[must_use]
     pub fn is_finished(&self) -> bool {
         self.shared.all_have_ended()
@@ -184,11 +184,9 @@ impl Running {
         let ends: Vec<_> = self.executors.into_iter().map(JoinHandle::join).collect();
         let mut totals = self.shared.totals();
         let has_spooled = totals.buffered > 0;
-        let still_buffered = if has_spooled && self.shared.denial().is_none() {
-            judge::wait_for_spools(&self.plan, &self.flows)
-        } else {
-            0
-        };
+        if has_spooled && self.shared.denial().is_none() {
+            judge::wait_for_spools(&self.plan, &self.flows);
+        }
         let has_failed_over = self.shared.failover_ns().is_some();
         let (findings, tolerated) =
             judge::findings(&self.plan, &self.flows, has_failed_over, has_spooled, &mut totals.errors);
@@ -212,7 +210,7 @@ impl Running {
             warmup_errors: totals.warmup_errors,
             reasons,
             buffered: totals.buffered,
-            still_buffered,
+            still_buffered: self.flows.iter().map(|flow| flow.ledger.still_buffered()).sum(),
             ended_in_silence: self.shared.has_ended_in_silence(),
             brokers: totals.brokers,
             findings,

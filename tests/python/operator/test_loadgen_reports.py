@@ -194,6 +194,20 @@ def test_pushes_that_stay_in_the_spool_are_not_called_lost_and_their_queues_are_
         assert all(any(f"left behind ({queue})" in text for _, text in ends) for queue in durable_queues(node))
 
 
+@pytest.mark.full
+def test_a_reply_that_the_spool_has_delayed_beyond_its_timeout_is_neither_lost_nor_buffered(start, tmp_path):
+    with SpoolNode(tmp_path / "data") as node:
+        node.maintenance(True)
+        process = start("request-reply --driver durable --pairs 1 --rate 10", node.url)
+        eventually("the request", lambda: node.state()["bufferedMessages"])
+        # A requester gives up after 30 s.
+        time.sleep(35)
+        node.drain()
+        report, _ = end(process, 1, 60 + TIMEOUT_S)
+        assert (report["errors_by_kind"], report["lost"], report["still_buffered"]) == ({"timeout": 1}, 0, 0)
+        assert not durable_queues(node)
+
+
 def redis(answer):
     def talk(reader, write):
         while line := reader.readline():
