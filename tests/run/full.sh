@@ -9,7 +9,7 @@
 
 # Each part, its minutes of the hour, how many tests it runs at once, and what it has. Those without minutes run only by name.
 readonly PARTS="\
-simulation  8 2  the simulations and property tests of all crates, from a new seed
+simulation  6 2  the simulations and property tests of all crates, from a new seed
 fuzz        3 2  every fuzz target: mutations of its seeds, and libFuzzer
 upgrade     4 4  brokers replaced under load and taken back, and stores of older releases: from the last release, and from others
 runtime     6 4  the end-to-end tests in Rust on glommio, with 64 shards, and with brokers that pause wherever they can
@@ -18,6 +18,7 @@ cluster     5 4  ephemeral queues, the mesh and Rembus through stops, splits and
 storage     8 4  both databases in every mode, power failures, full and stalled disks, encryption, and tiering to SeaweedFS
 api        10 3  the largest inputs and answers under a memory limit, generated requests, rights, commands, dashboards and loadgen
 kafka      10 4  14 published clients at the listener and the facade, Apache Kafka as oracle, and storms of faults
+deploy      2 8  the files in deploy/ under HAProxy, nginx, Patroni and the control plane of Kubernetes
 timed       0 1  the tests that state upper bounds on time, with those bounds enforced; needs a quiet machine
 kernels     0 1  Linux 6.1 and 6.12 in qemu, and valgrind; runs whole, in 20 minutes
 package     0 1  ./release, and its packages in a clean Debian, under systemd and runc; needs root, and runs whole, in half an hour"
@@ -140,6 +141,7 @@ find_part() {
     *:shards/*) part=simulation ;;
     */test_upgrade*) part=upgrade ;;
     */test_notify.py | */test_package*) part=package ;;
+    */test_balancers.py | */test_patroni.py | */test_kubernetes.py) part=deploy ;;
     */test_system_calls.py) part=kernels ;;
     *:tests/python/access/* | *:tests/broker/memory/*) part=api ;;
     durable:* | jobs:*) part=durable ;;
@@ -319,6 +321,15 @@ prepare_kafka() {
     need_releases
     need_kafka_clients
     add_rust "" "" is_of_part kafka
+}
+
+prepare_deploy() {
+    # Its service does not start without a configuration.
+    need_packages patroni python3-etcd
+    need_unpacked usr/bin/etcd etcd-server
+    need_unpacked usr/sbin/nginx nginx
+    # The last version that ignores minReadySeconds for parallel pods.
+    need_conda "$TARGET/tools/kubernetes" kube-apiserver kubernetes-server=1.33 kubernetes-client=1.33
 }
 
 prepare_timed() {

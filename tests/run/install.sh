@@ -73,15 +73,30 @@ need_python() {
     "$PYTHON" -c "$works" || fail "the published client does not import"
 }
 
-need_seaweedfs() {
-    local prefix="$TARGET/seaweedfs"
-    local command=(micromamba create --yes --quiet --prefix "$prefix" --override-channels --channel conda-forge "seaweedfs=4")
-    [[ -x $prefix/bin/weed ]] && return
+# need_conda PREFIX PROGRAM PACKAGE...: installs packages of conda-forge, unless PREFIX/bin has the program.
+need_conda() {
+    local command=(micromamba create --yes --quiet --prefix "$1" --override-channels --channel conda-forge "${@:3}")
+    [[ -x $1/bin/$2 ]] && return
     command -v micromamba >/dev/null ||
-        fail "micromamba is missing, which installs SeaweedFS: install it as https://mamba.readthedocs.io says, or put" \
-            "the program weed of SeaweedFS 4 at $prefix/bin/weed"
-    say "installing SeaweedFS below target/"
-    "${command[@]}" || fail "could not install SeaweedFS; run: ${command[*]}"
+        fail "micromamba is missing, which installs ${*:3}: install it as https://mamba.readthedocs.io says, or put" \
+            "their programs, such as $2, into $1/bin"
+    say "installing ${*:3} below target/"
+    "${command[@]}" || fail "could not install ${*:3}; run: ${command[*]}"
+}
+
+need_seaweedfs() {
+    need_conda "$TARGET/seaweedfs" weed seaweedfs=4
+}
+
+# need_unpacked PROGRAM PACKAGE: unpacks a Debian package below target/, because installing it would start its service.
+need_unpacked() {
+    local root="$TARGET/tools/debian"
+    [[ -x $root/$1 ]] && return
+    say "unpacking $2 below target/"
+    mkdir -p "$root"
+    env -C "$root" apt-get download "$2" || fail "could not download $2; run: sudo apt-get update"
+    dpkg-deb --extract "$root/$2"_*.deb "$root"
+    rm "$root/$2"_*.deb
 }
 
 need_browser() {

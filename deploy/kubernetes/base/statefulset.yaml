@@ -7,7 +7,8 @@ spec:
   serviceName: queen-kafka
   # QUEEN_MESH_PEERS names as many. Change that first: docs/operate/cluster-changes.md.
   replicas: 3
-  podManagementPolicy: Parallel
+  # With Parallel, Kubernetes 1.33 and older ignore minReadySeconds in a rollout.
+  podManagementPolicy: OrderedReady
   # DNS may give out a pod's old address for 30 s. The next pod stops only when all have found the new one.
   minReadySeconds: 40
   selector:

@@ -1,6 +1,13 @@
 # The same brokers with a lasting volume each, and so with the spool: docs/operate/spool.md.
-# Kubernetes cannot add a volume claim to a StatefulSet. Over a running one, first run:
+# Kubernetes adds a volume neither to a StatefulSet nor to a pod. So if the brokers run already, replace the StatefulSet, and
+# then each pod, from the lowest number on. Until the last one is replaced, the StatefulSet reports that it cannot update a pod.
 #   kubectl delete statefulset queen --cascade=orphan
+#   kubectl apply -k deploy/kubernetes/spool
+#   for pod in queen-0 queen-1 queen-2; do
+#     kubectl delete pod $pod
+#     until kubectl wait --for=condition=Ready pod/$pod; do sleep 1; done
+#     sleep 40  # minReadySeconds
+#   done
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -120,6 +120,7 @@ def test_the_deb_installs_where_no_systemd_runs(release, tmp_path):
     for path in (
         "man/man1/queen.1.gz", "man/man1/queen-kafka.1.gz", "man/man1/loadgen.1.gz", "bash-completion/completions/queen",
         "zsh/vendor-completions/_queen", "fish/vendor_completions.d/queen.fish", "doc/queen/docs/operate/deploy.md",
+        "doc/queen/deploy/haproxy/haproxy.cfg", "doc/queen/deploy/nginx/nginx.conf", "doc/queen/deploy/patroni/patroni.yml",
     ):
         assert (root / "usr/share" / path).stat().st_size > 100
 
