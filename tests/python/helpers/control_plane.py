@@ -45,12 +45,12 @@ class ControlPlane(contextlib.ExitStack):
             "PATH": f"{os.path.dirname(program('kubectl'))}:{os.defpath}",
         }
         self._run("etcd", data_dir=directory / "etcd", listen_client_urls=etcd, advertise_client_urls=etcd, listen_peer_urls=peer)
-        key = directory / "key.pem"
+        certificate, key = directory / "broker.pem", directory / "key.pem"
         server = self._run(
             "kube-apiserver", etcd_servers=etcd, bind_address=HOST, secure_port=ports[2], advertise_address=HOST,
-            endpoint_reconciler_type="none", tls_cert_file=directory / "broker.pem", tls_private_key_file=key,
+            endpoint_reconciler_type="none", tls_cert_file=certificate, tls_private_key_file=key,
             token_auth_file=directory / "tokens", service_cluster_ip_range="192.0.2.0/24", service_account_issuer=self._url,
-            service_account_key_file=key, service_account_signing_key_file=key,
+            service_account_key_file=certificate, service_account_signing_key_file=key,
         )
         server.wait_until(self._has_namespace)
         self.shell("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted")

@@ -15,6 +15,8 @@ from users import Caller
 pytestmark = [pytest.mark.full, pytest.mark.each_runs]
 
 PARTITIONS = "a", "b", "c"
+# A server logs this if there is no primary, and it may not become one.
+NOT_PROMOTED = "following a different leader because i am not the healthiest node"
 
 
 class Producers:
@@ -85,7 +87,7 @@ def give_up(primary, standby):
     """The primary is gone for good, so an operator promotes the standby."""
     primary.kill()
     standby.start()
-    standby.wait_for_output("following a different leader because i am not the healthiest node")
+    standby.wait_for_output(NOT_PROMOTED)
     standby.patronictl("failover", "--candidate", standby.name, "--force")
     wait_for_promotion(standby)
     primary.start_with_new_disk()
@@ -172,4 +174,18 @@ def test_three_servers_go_on_without_any_one_machine(start):
         producers.wait_for(producers.confirmed)
         for process in machine:
             process.start()
+    assert producers.lost() == []
+
+
+def test_of_three_servers_the_one_that_has_missed_pushes_is_not_promoted(start):
+    cluster, producers = start(servers=3)
+    primary, outdated = cluster.roles()
+    outdated.kill()
+    _, standby = cluster.roles()
+    producers.wait_for(producers.confirmed)
+    standby.kill()
+    primary.kill()
+    outdated.start()
+    outdated.wait_for_output(NOT_PROMOTED)
+    standby.start()
     assert producers.lost() == []
