@@ -124,9 +124,10 @@ run_part() {
     package) QUEEN_RELEASE_DIR="$TARGET/packages" QUEEN_BIN="$TARGET/packaged/queen" python_tests -rfEs --timeout 0 "${files[@]}" ;;
     *)
         if [[ $1 == timed ]]; then marks="timed or command"; fi
+        if [[ -s $QUEEN_TEST_COMMANDS ]]; then files=(tests/python/commands.py "${files[@]}"); fi
         echo "for $2 s, with QUEEN_TEST_SEED=$QUEEN_TEST_SEED"
         QUEEN_TEST_PART_S=$2 QUEEN_TEST_END_S=$(($(date +%s) + $2)) python_tests -rfEs --timeout $((2 * HANGS_AFTER_S + $2)) \
-            -n "$3" --dist each -o console_output_style=classic -m "$marks" tests/python/commands.py "${files[@]}"
+            -n "$3" --dist each -o console_output_style=classic -m "$marks" "${files[@]}"
         ;;
     esac
 }

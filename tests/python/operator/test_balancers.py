@@ -181,7 +181,7 @@ async def test_a_rembus_link_passes(proxy):
 def test_with_tls_it_uses_only_brokers_with_the_right_certificate(start_proxy, tmp_path, name, statuses):
     certify(tmp_path)
     (tmp_path / "names").write_text(f"subjectAltName=DNS:localhost,DNS:{name}")
-    openssl(tmp_path, *"x509 -req -in broker.csr -CA ca.pem -CAkey ca.key -extfile names -out cert.pem".split())
+    openssl(tmp_path, "x509", "-req", "-in", "broker.csr", "-CA", "ca.pem", "-CAkey", "ca.key", "-extfile", "names", "-out", "cert.pem")
     (tmp_path / "cert-and-key.pem").write_text((tmp_path / "cert.pem").read_text() + (tmp_path / "key.pem").read_text())
     with TlsBroker(tmp_path, QUEEN_TLS_CERT=tmp_path / "cert.pem") as node:
         port, tls = start_proxy(node.url, change=with_tls).port, ssl.create_default_context(cafile=node.ca)
