@@ -22,10 +22,10 @@ def kind_of(method, path, headers):
 
 
 class Hold:
-    """The first request of a kind for which `condition` is true. It gets no further, and never an answer."""
+    """The first request of a kind for which `condition` is true, and its hedges. They get no further, and never an answer."""
 
     def __init__(self, kind, point, condition):
-        self.kind, self.point, self.condition = kind, point, condition
+        self.kind, self.point, self.condition, self.path = kind, point, condition, None
         self.reached, self.released = threading.Event(), threading.Event()
 
 
@@ -46,7 +46,7 @@ class Proxy(HttpServer):
     def _respond(self, request):
         if self.is_refusing:
             return Response(503, {}, SLOW_DOWN)
-        hold, half = self.take_hold(kind_of(request.command, request.path, request.headers)), len(request.body) // 2
+        hold, half = self.take_hold(kind_of(request.command, request.path, request.headers), request.path), len(request.body) // 2
         with connect(f"http://127.0.0.1:{self.target_port}") as connection:
             stop_at(hold, BEFORE)
             # With the broker's `Host`, which is signed.
@@ -74,10 +74,11 @@ class Proxy(HttpServer):
         finally:
             hold.released.set()
 
-    def take_hold(self, kind):
+    def take_hold(self, kind, path):
         with self._lock:
             hold = self._hold
-            if not (hold and hold.kind == kind and hold.condition()):
+            if not hold or hold.kind != kind or hold.released.is_set():
                 return None
-            self._hold = None
-            return hold
+            if not hold.path and hold.condition():
+                hold.path = path
+            return hold if hold.path == path else None

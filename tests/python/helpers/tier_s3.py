@@ -54,6 +54,8 @@ class MemoryBucket(HttpServer):
             return 200, f"<ListBucketResult>{''.join(entries)}</ListBucketResult>"
         if request.name not in objects:
             return 404, error("NoSuchKey")
+        if "Range" not in request.headers:
+            return 200, objects[request.name]
         content, (first, last) = objects[request.name], map(int, re.findall(r"\d+", request.headers["Range"]))
         if not (part := content[first:last + 1]):
             return 416, error("InvalidRange")

@@ -43,9 +43,9 @@ def held_upload(writer):
     bucket, names, released = writer.site.bucket, [], threading.Event()
 
     def hold(request):
-        # An upload that has timed out may still arrive.
+        # An upload that has timed out may still arrive. Hedges are held too.
         is_stale = any(value[:64] in request.body for value in writer.values[:-1])
-        if is_batch_upload(request) and not is_stale and not names and bucket.put(request)[0] == 200:
+        if is_batch_upload(request) and not is_stale and names[:1] in ([], [request.name]) and bucket.put(request)[0] == 200:
             names.append(request.name)
             released.wait(3 * TIMEOUT_S)
             return 200, ""

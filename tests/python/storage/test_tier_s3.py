@@ -139,7 +139,7 @@ def test_large_and_small_bodies_in_turns_are_read_with_few_requests(site):
     site.wait_until_moved()
     node.restart()
     assert digests(node.connect().values()) == digests(written)
-    assert site.bucket.count("GET") <= 15
+    assert site.bucket.count("GET") - node.metric("queen_tier_hedged_requests_total") <= 15
 
 
 @BOTH_STORES
@@ -150,9 +150,13 @@ def test_a_backlog_moves_in_several_objects_at_once(site):
     node.fill(written)
     site.bucket.intercept = lambda request: is_upload(request) and released.wait() and None
     site.restart(node, QUEEN_TIER_AFTER_S=1)
+
+    def uploads():
+        return {name for method, name in site.bucket.requests.copy() if method == "PUT" and name.startswith("bodies/")}
+
     try:
-        eventually("four uploads at once", lambda: site.bucket.count("PUT") >= 4)
-        assert (site.bucket.count("PUT"), node.metric("queen_tier_failed_steps_total")) == (4, 0)
+        eventually("four uploads at once", lambda: len(uploads()) >= 4)
+        assert (len(uploads()), node.metric("queen_tier_failed_steps_total")) == (4, 0)
     finally:
         released.set()
     site.wait_until_moved()

@@ -116,13 +116,20 @@ pub trait Bucket: fmt::Debug + Send + Sync {
     /// Writes an object that consists of these parts, durably and all at once. They are sent no faster than `bytes_per_s`.
     fn put(&self, name: &str, parts: Vec<Bytes>, bytes_per_s: Option<u64>) -> Reply<()>;
 
-    /// The same for an object that a producer waits for: at full speed, and never behind other requests. The content is not copied.
+    /// The same for an object that a producer waits for: at full speed, and never behind other requests.
     fn put_direct(&self, name: &str, content: Bytes) -> Reply<()> {
         self.put(name, vec![content], None)
     }
 
     /// Writes an object unless it exists, and returns whether it has.
     fn create(&self, name: &str, content: Bytes) -> Reply<bool>;
+
+    /// Writes a small object that keeps changing, so that a request which arrives late undoes no later write. That takes a store
+    /// with conditional writes. Returns `false` if another writer came between.
+    fn replace(&self, name: &str, content: Bytes) -> Reply<bool> {
+        let written = self.put(name, vec![content], None);
+        Box::pin(async move { written.await.map(|()| true) })
+    }
 
     /// Reads a range, which must not be empty. It gives fewer bytes, or none, if the object ends earlier.
     fn get(&self, name: &str, range: Range<u64>) -> Reply<Bytes>;
@@ -133,6 +140,16 @@ pub trait Bucket: fmt::Debug + Send + Sync {
 
     /// Lists all objects in a folder, in any order.
     fn list(&self, folder: &str) -> Listing<'_>;
+
+    /// How many requests were sent again on a new connection because they were slow.
+    fn hedged_requests(&self) -> u64 {
+        0
+    }
+
+    /// The objects whose upload has taken several requests, since the last call. One of those may still arrive.
+    fn take_repeated_puts(&self) -> Vec<String> {
+        Vec::new()
+    }
 }
 
 /// Blocks this thread until a future is done that needs no executor, such as a [`Reply`].

@@ -93,6 +93,8 @@ pub struct TierFigures {
     pub recalled_bytes: u64,
     /// Steps that have failed.
     pub failed_steps: u64,
+    /// Requests of any kind that were sent again because they were slow.
+    pub hedged_requests: u64,
     /// Ranges that were asked for.
     pub reads: u64,
     /// What readers have taken of them.

@@ -88,6 +88,7 @@ fn write_work(tier: &TierFigures, page: &mut Page) {
         ("queen_tier_deleted_objects_total", "Objects that this broker has deleted.", tier.deleted_objects),
         ("queen_tier_recalled_bytes_total", "Bytes recalled from the bucket to the database.", tier.recalled_bytes),
         ("queen_tier_failed_steps_total", "Steps of tiering that have failed and are retried.", tier.failed_steps),
+        ("queen_tier_hedged_requests_total", "Slow requests to the bucket that were sent again.", tier.hedged_requests),
         ("queen_tier_reads_total", "Range reads that this broker has sent to the bucket.", tier.reads),
         ("queen_tier_read_bytes_total", "Bytes that readers have consumed from range reads.", tier.read_bytes),
     ]);

@@ -25,6 +25,11 @@ impl Pause {
         let pause_us = bytes_per_s.map_or(0, |rate| BURST_BYTES as u64 * 1_000_000 / rate.max(BYTES_PER_S_MIN));
         Self(Self::SHORTEST.0.max(Duration::from_micros(pause_us)))
     }
+
+    /// How long an upload of this size sleeps in all.
+    pub(super) fn total(self, bytes: u64) -> Duration {
+        self.0 * (bytes.saturating_sub(1) / BURST_BYTES as u64) as u32
+    }
 }
 
 /// The bytes of some parts, in pieces of equal size. Small parts are joined, and large ones are not copied.

@@ -56,6 +56,17 @@ pub(super) enum Kind {
     Refused(Refusal),
 }
 
+impl Kind {
+    /// Whether it is worth sending the request again.
+    pub(super) fn is_transient(&self) -> bool {
+        match self {
+            Self::Broken(_) => true,
+            Self::Refused(refusal) => refusal.is_transient(),
+            Self::Stalled(_) | Self::Busy(_) | Self::TooLong => false,
+        }
+    }
+}
+
 /// An answer with an error status.
 #[derive(Debug)]
 pub(super) struct Refusal {
@@ -147,12 +158,7 @@ impl Fault {
 impl From<Fault> for HttpError {
     /// Every request of a bucket may be repeated, and `object_store` repeats those that fail with `Request`.
     fn from(fault: Fault) -> Self {
-        let is_transient = match &fault.kind {
-            Kind::Broken(_) => true,
-            Kind::Refused(refusal) => refusal.is_transient(),
-            Kind::Stalled(_) | Kind::Busy(_) | Kind::TooLong => false,
-        };
-        Self::new(if is_transient { HttpErrorKind::Request } else { HttpErrorKind::Unknown }, fault)
+        Self::new(if fault.kind.is_transient() { HttpErrorKind::Request } else { HttpErrorKind::Unknown }, fault)
     }
 }
 

@@ -4,10 +4,12 @@ mod bursts;
 mod deletion;
 mod directory;
 mod fault;
+mod hedging;
 mod s3;
 #[cfg(test)]
 mod tests;
 mod transport;
+mod upload;
 mod worker;
 
 use std::{sync::Arc, time::Duration};
@@ -30,7 +32,10 @@ pub(crate) struct Limits {
     retry: Duration,
     /// The pause before it is sent again for the first time. Later pauses are up to about seven times as long.
     pause: Duration,
-    /// How many are under way at once.
+    /// The least and the most by which a request exceeds the usual latency before it is [hedged](hedging) for the first time.
+    /// The second time comes at twice the most.
+    hedge_after: (Duration, Duration),
+    /// How many are under way at once, not counting hedges.
     requests_max: usize,
 }
 
@@ -40,6 +45,7 @@ impl Limits {
         stall: Duration::from_secs(4),
         retry: Duration::from_secs(1),
         pause: Duration::from_millis(50),
+        hedge_after: (Duration::from_millis(50), Duration::from_millis(500)),
         requests_max: 64,
     };
     /// Uploads, deletions and listings.
@@ -47,6 +53,7 @@ impl Limits {
         stall: Duration::from_secs(25),
         retry: Duration::from_secs(5),
         pause: Duration::from_millis(250),
+        hedge_after: (Duration::from_secs(1), Duration::from_secs(3)),
         requests_max: 8,
     };
 

@@ -1,6 +1,11 @@
 //! A bucket in S3-compatible storage. `object_store` signs and repeats the requests, and reads the answers.
 
-use std::{fmt, ops::Range, sync::Arc, time::Duration};
+use std::{
+    fmt, mem,
+    ops::Range,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
@@ -9,7 +14,7 @@ use hyper::{HeaderMap, StatusCode, header::HeaderValue};
 use md5::{Digest, Md5};
 use object_store::{
     BackoffConfig, ClientOptions, GetOptions, ObjectMeta, ObjectStore, PutMode, PutOptions, PutPayload, RetryConfig,
-    StaticCredentialProvider,
+    StaticCredentialProvider, UpdateVersion,
     aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredential, AwsCredentialProvider},
     path::Path,
 };
@@ -20,13 +25,16 @@ use super::{
     bursts::{Bursts, Pause},
     deletion::Deleter,
     fault::{Fault, Peer, cause, failed, is_no_such_key, refusal, unavailable},
-    transport::Transport,
+    transport::{Attempts, Transport},
     worker::Worker,
 };
 use crate::{Bucket, BucketConfig, BucketError, Credentials, Kept, Keys, Listed, Listing, OpenError, Reply};
 
 /// A page may take many requests, as in a bucket that is full of delete markers.
 const LIST_PAGE_TIME_MAX: Duration = Duration::from_mins(10);
+
+/// If nobody takes the names of repeated uploads, no more than this are kept.
+const REPEATED_MAX: usize = 4096;
 
 /// The variables that say where keys come from. No other `AWS_*` has an effect.
 const CLOUD_VARIABLES: [(&str, Key); 11] = [
@@ -52,6 +60,8 @@ pub(super) struct S3 {
     writes: (AmazonS3Builder, Limits),
     direct_writes: (AmazonS3Builder, Limits),
     deleter: Deleter,
+    transports: [Transport; 3],
+    repeated_puts: Arc<Mutex<Vec<String>>>,
 }
 
 impl S3 {
@@ -77,39 +87,69 @@ impl S3 {
             return Err(OpenError::NoCertificates);
         }
         let tls = tls(roots);
-        let builder = |peer, limits| {
+        let builder = |transport: &Transport, limits| {
             AmazonS3Builder::new()
                 .with_bucket_name(bucket)
                 .with_region(config.region.to_string())
                 .with_retry(retries(limits))
-                .with_http_connector(Transport::new(peer, tls.clone(), limits))
+                .with_http_connector(transport.clone())
         };
         let credentials = match credentials {
             Credentials::Keys(keys) => fixed(keys),
-            Credentials::Cloud => of_cloud(builder(Peer::KeyService, reads), variable)?,
+            Credentials::Cloud => {
+                of_cloud(builder(&Transport::new(Peer::KeyService, tls.clone(), reads), reads), variable)?
+            }
         };
-        let client = |limits| {
+        let client = |transport, limits| {
             // SHA-256 of an object would keep a core, and all reads, for a tenth of a second.
             let builder =
-                builder(Peer::Store, limits).with_credentials(Arc::clone(&credentials)).with_unsigned_payload(true);
+                builder(transport, limits).with_credentials(Arc::clone(&credentials)).with_unsigned_payload(true);
             match &endpoint {
                 Some(endpoint) => builder.with_endpoint(endpoint).with_virtual_hosted_style_request(hosted.is_some()),
                 // Amazon's certificates do not cover names with more dots.
                 None => builder.with_virtual_hosted_style_request(config.is_virtual_hosted || !bucket.contains('.')),
             }
         };
-        let writer = client(writes);
+        let transports = [reads, writes, reads].map(|limits| Transport::new(Peer::Store, tls.clone(), limits));
+        let [for_reads, for_writes, for_direct_writes] = &transports;
+        let writer = client(for_writes, writes);
         Ok(Self {
             location: config.location.to_string(),
             prefix: prefix.to_owned(),
             worker: Worker::start()?,
-            reads: (built(client(reads)), reads),
+            reads: (built(client(for_reads, reads)), reads),
             deleter: Deleter {
                 bulk: built(writer.clone()),
                 single: built(writer.clone().with_disable_bulk_delete(true)),
             },
             writes: (writer, writes),
-            direct_writes: (client(reads), reads),
+            direct_writes: (client(for_direct_writes, reads), reads),
+            transports,
+            repeated_puts: Arc::default(),
+        })
+    }
+
+    /// Uploads an object with the client and the payload that `prepared` gives, and notes if that takes several requests.
+    fn upload(
+        &self,
+        name: &str,
+        time_max: Duration,
+        pause: Pause,
+        prepared: impl Future<Output = Result<(AmazonS3, PutPayload), BucketError>> + Send + 'static,
+    ) -> Reply<()> {
+        let (path, name, repeated_puts) = (self.path(name), name.to_owned(), Arc::clone(&self.repeated_puts));
+        self.worker.run(time_max, async move {
+            let (client, payload) = prepared.await?;
+            // The transport finds both in the request.
+            let (mut options, attempts) = (PutOptions::default(), Attempts::default());
+            options.extensions.insert(pause);
+            options.extensions.insert(attempts.clone());
+            client.put_opts(&path?, payload, options).await.map_err(failed)?;
+            let mut names = repeated_puts.lock().expect("nothing panics with it");
+            if attempts.count() > 1 && names.len() < REPEATED_MAX {
+                names.push(name);
+            }
+            Ok(())
         })
     }
 
@@ -151,11 +191,14 @@ fn sending_checksum(builder: AmazonS3Builder, sum: Md5) -> AmazonS3 {
     built(builder.with_client_options(ClientOptions::new().with_default_headers(headers)))
 }
 
-/// The options of an upload. The transport finds the pause in the request.
-fn paced(pause: Pause) -> PutOptions {
-    let mut options = PutOptions::from(PutMode::Overwrite);
-    options.extensions.insert(pause);
-    options
+/// The content and the ETag of a small object, if it exists.
+async fn current(client: &AmazonS3, path: &Path) -> Result<Option<(Bytes, Option<String>)>, BucketError> {
+    let found = match client.get_opts(path, GetOptions::default()).await {
+        Err(error) if is_no_such_key(&error) => return Ok(None),
+        found => found.map_err(failed)?,
+    };
+    let e_tag = found.meta.e_tag.clone();
+    Ok(Some((found.bytes().await.map_err(failed)?, e_tag)))
 }
 
 fn tls(roots: RootCertStore) -> ClientConfig {
@@ -197,22 +240,18 @@ impl Bucket for S3 {
     }
 
     fn put(&self, name: &str, parts: Vec<Bytes>, bytes_per_s: Option<u64>) -> Reply<()> {
-        let ((builder, limits), path) = (self.writes.clone(), self.path(name));
-        let options = paced(Pause::for_rate(bytes_per_s));
-        self.worker.run(limits.total(parts.iter().map(|part| part.len() as u64).sum()), async move {
-            let (client, payload) = with_checksum(builder, parts).await;
-            client.put_opts(&path?, payload, options).await.map(drop).map_err(failed)
-        })
+        let ((builder, limits), pause) = (self.writes.clone(), Pause::for_rate(bytes_per_s));
+        let time_max = limits.total(parts.iter().map(|part| part.len() as u64).sum());
+        self.upload(name, time_max, pause, async move { Ok(with_checksum(builder, parts).await) })
     }
 
     fn put_direct(&self, name: &str, content: Bytes) -> Reply<()> {
-        let ((builder, limits), path) = (self.direct_writes.clone(), self.path(name));
-        self.worker.run(limits.total(content.len() as u64), async move {
+        let (builder, limits) = self.direct_writes.clone();
+        self.upload(name, limits.total(content.len() as u64), Pause::NONE, async move {
             // On this thread, MD5 would hold up reads, and limit all uploads to one core.
             let summed = tokio::task::spawn_blocking(move || (Md5::new_with_prefix(&content), content)).await;
             let (sum, content) = summed.map_err(|error| unavailable(error.to_string()))?;
-            let client = sending_checksum(builder, sum);
-            client.put_opts(&path?, content.into(), paced(Pause::NONE)).await.map(drop).map_err(failed)
+            Ok((sending_checksum(builder, sum), content.into()))
         })
     }
 
@@ -239,6 +278,32 @@ impl Bucket for S3 {
         })
     }
 
+    fn replace(&self, name: &str, content: Bytes) -> Reply<bool> {
+        let ((builder, limits), reader, path) = (self.writes.clone(), self.reads.0.clone(), self.path(name));
+        self.worker.run(limits.total(content.len() as u64), async move {
+            let (path, (client, payload)) = (path?, with_checksum(builder, vec![content.clone()]).await);
+            let before = current(&reader, &path).await?;
+            let mode = match &before {
+                None => PutMode::Create,
+                Some((_, None)) => PutMode::Overwrite,
+                Some((_, e_tag)) => PutMode::Update(UpdateVersion { e_tag: e_tag.clone(), version: None }),
+            };
+            match client.put_opts(&path, payload.clone(), mode.into()).await {
+                Ok(_) => return Ok(true),
+                Err(error) if refusal(&error).is_some_and(|refusal| !refusal.is_transient()) => {}
+                Err(error) => return Err(failed(error)),
+            }
+            match current(&reader, &path).await? {
+                // The condition held, so the store does not understand it.
+                now if now == before => {
+                    client.put_opts(&path, payload, PutOptions::default()).await.map(|_| true).map_err(failed)
+                }
+                // An earlier attempt may have written it.
+                now => Ok(now.is_some_and(|(found, _)| found == content)),
+            }
+        })
+    }
+
     fn get(&self, name: &str, range: Range<u64>) -> Reply<Bytes> {
         let ((client, limits), path) = (self.reads.clone(), self.path(name));
         self.worker.run(limits.total(range.end.saturating_sub(range.start)), async move {
@@ -249,16 +314,11 @@ impl Bucket for S3 {
                 found => found.map_err(failed)?,
             };
             let bytes = (found.range.end - found.range.start) as usize;
-            let (mut read, mut pieces) = (Vec::with_capacity(bytes), found.into_stream());
-            while read.len() <= bytes
-                && let Some(piece) = pieces.try_next().await.map_err(failed)?
-            {
-                read.extend_from_slice(&piece);
-            }
+            let read = found.bytes().await.map_err(failed)?;
             if read.len() != bytes {
                 return Err(unavailable(format!("the answer has {} bytes for a range of {bytes}", read.len())));
             }
-            Ok(read.into())
+            Ok(read)
         })
     }
 
@@ -281,6 +341,14 @@ impl Bucket for S3 {
             })
         });
         pages.map_ok(|page| page.iter().filter_map(|object| self.listed(object)).collect()).boxed()
+    }
+
+    fn hedged_requests(&self) -> u64 {
+        self.transports.iter().map(Transport::hedges).sum()
+    }
+
+    fn take_repeated_puts(&self) -> Vec<String> {
+        mem::take(&mut self.repeated_puts.lock().expect("nothing panics with it"))
     }
 }
 

@@ -19,7 +19,8 @@ use crate::{BucketError, Credentials, Endpoint, Keys, Location, Region, Reply, w
 const HOUR: Duration = Duration::from_hours(1);
 
 /// No time runs out. A request that fails is repeated at once, ten times at most.
-const PATIENT: Limits = Limits { stall: HOUR, retry: HOUR, pause: Duration::from_millis(1), requests_max: 4 };
+const PATIENT: Limits =
+    Limits { stall: HOUR, retry: HOUR, pause: Duration::from_millis(1), hedge_after: (HOUR, HOUR), requests_max: 4 };
 
 /// The requests so far, as text.
 type Seen = Arc<Mutex<Vec<String>>>;
@@ -273,6 +274,55 @@ fn a_direct_upload_passes_stuck_ones_and_has_its_checksum() {
     wait(bucket.put_direct("o", "abc".into())).unwrap();
     let sent = seen.lock().unwrap().pop().unwrap();
     assert!(sent.contains("content-md5: kAFQmDzST7DWlj99KOF/cg==") && sent.ends_with("abc"), "{sent}");
+}
+
+/// Hedges go out at once.
+const HASTY: Limits = Limits { hedge_after: (Duration::from_millis(1), Duration::from_millis(1)), ..PATIENT };
+
+#[test]
+fn an_upload_that_is_not_read_is_hedged_and_its_connection_does_not_keep_the_content() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let bucket = with_keys(&format!("http://{}", listener.local_addr().unwrap()), HASTY);
+    // More than the sockets hold.
+    let content: Arc<[u8]> = vec![b'x'; 12 << 20].into();
+    let upload = bucket.put_direct("o", Bytes::from_owner(Arc::clone(&content)));
+    let (_stuck, mut hedge) = (listener.accept().unwrap(), BufReader::new(listener.accept().unwrap().0));
+    while hedge.read_line(&mut String::new()).unwrap() > 2 {}
+    hedge.read_exact(&mut vec![0; content.len()]).unwrap();
+    send(hedge.get_mut(), 200, "").unwrap();
+    wait(upload).unwrap();
+    assert_eq!((Arc::strong_count(&content), bucket.take_repeated_puts()), (1, vec!["o".to_owned()]));
+}
+
+#[test]
+fn a_hedge_that_fails_or_hangs_too_is_followed_by_another() {
+    for status in [Some(503), None] {
+        let stuck = Mutex::new(Vec::new());
+        let (url, _) = server(move |number, _, to| match (number, status) {
+            (1, Some(status)) => send(to, status, ""),
+            (0 | 1, _) => to.try_clone().map(|to| stuck.lock().unwrap().push(to)),
+            _ => send(to, 206, "abc"),
+        });
+        assert_eq!(wait(with_keys(&url, HASTY).get("o", 0..3)).unwrap(), "abc");
+    }
+}
+
+#[test]
+fn a_silent_store_gets_only_the_hedges_that_were_saved_up() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let limits = Limits { stall: Duration::from_secs(1), requests_max: 24, ..HASTY };
+    let bucket = with_keys(&format!("http://{}", listener.local_addr().unwrap()), limits);
+    let reads: Vec<_> = (0..24).map(|_| bucket.get("o", 0..3)).collect();
+    assert!(reads.into_iter().all(|read| wait(read).is_err()));
+    assert!((1..=10 + 24 / 12).contains(&bucket.hedged_requests()), "{}", bucket.hedged_requests());
+}
+
+#[test]
+fn a_replacement_leaves_what_another_writer_has_put_between() {
+    let (bucket, seen) = scripted(&[(200, "old"), (412, &error("PreconditionFailed")), (200, "another's")]);
+    assert_eq!(wait(bucket.replace("o", "new".into())), Ok(false));
+    let seen = seen.lock().unwrap();
+    assert!(seen.len() == 3 && seen[1].contains("if-match: \"e\""), "{seen:?}");
 }
 
 #[test]

@@ -30,7 +30,7 @@ use tokio_postgres::{
     types::{ToSql, Type},
 };
 
-use super::{PACKER, TABLES_MAX};
+use super::{PACKER, TABLES_MAX, direct::read_ahead};
 use crate::{
     connection::session::{QueryError, Session, Sql},
     queries::{
@@ -86,7 +86,8 @@ pub(crate) async fn segments_with_rows(
     read_resolved(session, tier, async || session.query(sql, parameters).await).await
 }
 
-/// Like [`segments`], for a caller that comes back for the rest. It stops before the segments lie in too many objects.
+/// Like [`segments`], for a caller that comes back for the rest. It stops before the segments lie in too many objects, and
+/// may [read ahead](read_ahead).
 pub(crate) async fn first_segments(
     session: &Session,
     tier: &Reader,
@@ -96,15 +97,17 @@ pub(crate) async fn first_segments(
     let read_rows = async || {
         let (mut rows, mut objects) = (session.query(sql, parameters).await?, BTreeSet::new());
         let end = rows.iter().position(|row| {
-            if let Ok(Some(holder @ ..0)) = get::<Option<i32>>(row, values::SEGMENT_HOLDER) {
-                objects.insert(holder);
-            }
+            objects.extend(object_holder(row));
             objects.len() > LOAD_OBJECTS_MAX
         });
         rows.truncate(end.unwrap_or(rows.len()));
         Ok(rows)
     };
-    Ok(read_resolved(session, tier, read_rows).await?.0)
+    let (segments, rows) = read_resolved(session, tier, read_rows).await?;
+    if tier.has_bucket() && is_scattered(&rows) {
+        read_ahead::start(session, tier, &segments).await?;
+    }
+    Ok(segments)
 }
 
 async fn read_resolved(
@@ -147,7 +150,8 @@ async fn resolve_cold(
             places.push(place);
         }
     }
-    let bodies = if is_scattered(&places, rows) { tier.read_exactly(&places).await } else { tier.read(&places).await };
+    let is_exact = !places.is_empty() && is_scattered(rows);
+    let bodies = if is_exact { tier.read_exactly(&places).await } else { tier.read(&places).await };
     let bodies = bodies.map_err(|Unreadable(reason)| QueryError::Bucket(reason))?;
     for ((segment, place), body) in cold.into_iter().zip(places).zip(bodies) {
         match body {
@@ -161,14 +165,19 @@ async fn resolve_cold(
     Ok(damaged)
 }
 
-/// Whether each body has an object of its own, as with direct writes. What follows it there is of other partitions, so reading
-/// ahead would be wasted. That includes the segment after the last row, if the statement has a column `next_holder`.
-fn is_scattered(places: &[ObjectExtent], rows: &[Row]) -> bool {
-    let next = places.last().and(rows.last()).and_then(|row| row.try_get::<_, Option<i32>>("next_holder").ok());
+/// The holder of a row whose body is in the bucket.
+fn object_holder(row: &Row) -> Option<i32> {
+    get::<Option<i32>>(row, values::SEGMENT_HOLDER).ok()?.filter(|holder| *holder < 0)
+}
+
+/// Whether there are bodies in the bucket and each has an object of its own, as with direct writes. What follows it there is of
+/// other partitions, so reading on would be wasted. That includes the segment after the last row, if the statement has a column
+/// `next_holder`.
+fn is_scattered(rows: &[Row]) -> bool {
+    let Some(Ok(next)) = rows.last().map(|row| row.try_get::<_, Option<i32>>("next_holder")) else { return false };
     let mut seen = BTreeSet::new();
-    next.is_some_and(|next| {
-        places.iter().map(|place| place.object.holder()).chain(next).all(|holder| seen.insert(holder))
-    })
+    let mut holders = rows.iter().filter_map(object_holder).chain(next.filter(|holder| *holder < 0));
+    holders.all(|holder| seen.insert(holder)) && !seen.is_empty()
 }
 
 /// Replaces the references to tables by their bodies.

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use queen_bucket::{Bucket, BucketError};
 use queen_contracts::tier::TierFigures;
+use queen_model::id::PartitionId;
 use queen_runtime::LogLimit;
 use tokio::sync::Semaphore;
 
@@ -118,10 +119,10 @@ impl Reader {
 
     /// `None` without a bucket.
     pub fn figures(&self) -> Option<TierFigures> {
-        self.bucket.as_ref()?;
+        let hedged_requests = self.bucket.as_ref()?.hedged_requests();
         let waited_bytes = u64::from(self.memory_bytes) - self.memory.available_permits() as u64;
         let read_memory_bytes = waited_bytes + self.state().ahead.bytes();
-        Some(TierFigures { read_memory_bytes, ..self.report.lock().clone() })
+        Some(TierFigures { hedged_requests, read_memory_bytes, ..self.report.lock().clone() })
     }
 
     /// Frees what was read ahead in vain, and notes an outage that no reader has come back for.
@@ -141,6 +142,21 @@ impl Reader {
     /// The same for a reader that goes on in other objects, so that reading ahead does not begin.
     pub async fn read_exactly(&self, places: &[ObjectExtent]) -> Result<Vec<Result<Vec<u8>, Damage>>, Unreadable> {
         self.read_places(places, false).await
+    }
+
+    /// Notes that such a reader has loaded these offsets, and returns how many more loads to [read ahead](Self::read_ahead).
+    pub fn loads_ahead(&self, partition: PartitionId, offsets: Range<u64>) -> usize {
+        self.state().ahead.loads_ahead(partition, offsets)
+    }
+
+    /// Asks for the bodies that such a reader needs next, as far as there is memory.
+    pub fn read_ahead(&self, places: &[ObjectExtent]) {
+        let Some(bucket) = self.bucket() else { return };
+        let requests = {
+            let State { ahead, outages } = &mut *self.state();
+            ahead.request(bucket, places.iter().take_while(|place| outages.is_sound(place.object)))
+        };
+        self.report.lock().reads += requests;
     }
 
     async fn read_places(
@@ -259,10 +275,14 @@ impl Reader {
     ) -> Result<Vec<(u64, Bytes)>, BucketError> {
         let (ahead, rest, has_asked_ahead) = {
             let mut state = self.state();
+            // A range that has failed while nobody waited for it is asked for again.
+            state.ahead.settle();
             let (ahead, end) = state.ahead.pieces(object, &range);
             let rest = (end < range.end).then(|| (end, bucket.get(&object.to_string(), end..range.end)));
             let goes_on = goes_on.filter(|_| state.outages.is_sound(object));
-            (ahead, rest, goes_on.is_some_and(|is_stream| state.ahead.advance(bucket, object, &range, is_stream)))
+            let has_asked = goes_on.is_some_and(|is_stream| state.ahead.advance(bucket, object, &range, is_stream));
+            state.ahead.drop_within(object, &range);
+            (ahead, rest, has_asked)
         };
         self.report.lock().reads += u64::from(rest.is_some()) + u64::from(has_asked_ahead);
         let mut pieces = Vec::with_capacity(ahead.len() + 1);

@@ -18,6 +18,7 @@
 //! reaper     frees and deletes objects        recall     brings bodies back
 //! ownership  whose the bucket is              check      the operator's commands
 //! reserver   rows for direct writes           counter    counts the objects
+//! late_uploads  deletes what a late request has brought back
 //! ```
 //!
 //! Tiering needs no store feature of its own: `bodiesApart` already keeps out the releases that know no holders. Bodies
@@ -25,6 +26,7 @@
 
 pub(crate) mod check;
 mod counter;
+mod late_uploads;
 pub(super) mod mover;
 pub(crate) mod ownership;
 mod pace;

@@ -21,6 +21,7 @@ use queen_storage::{
 
 use super::{
     counter::Counter,
+    late_uploads::LateUploads,
     ownership::Claim,
     pace::Pacer,
     reaper::Reaper,
@@ -62,6 +63,7 @@ pub(crate) struct Mover {
     claim: Claim,
     selection: Selection,
     uploads: Uploads,
+    late_uploads: LateUploads,
     pacer: Pacer,
     reaper: Reaper,
     /// Until then the reaper goes before the next upload, if it has work.
@@ -85,6 +87,7 @@ impl Mover {
             claim: Claim::default(),
             selection,
             uploads: Uploads::default(),
+            late_uploads: LateUploads::default(),
             pacer: Pacer::default(),
             reaper,
             reaps_until: now,
@@ -165,6 +168,7 @@ impl Mover {
         if self.config.mode == TierMode::Hold {
             return Ok((TierPhase::Holding, Progress::Idle));
         }
+        self.late_uploads.step(cx, &self.config, &self.claim).await?;
         let recalls = self.config.mode == TierMode::Recall || status.apart == Apart::Leaving;
         let lacks_feature = !recalls && status.apart == Apart::Off;
         if !self.lead(cx, &status).await? {

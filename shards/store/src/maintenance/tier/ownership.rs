@@ -10,7 +10,8 @@
 //!   until the object has not changed for two periods. An original that still runs shuts its copy out in that time.
 //!
 //! A token is in the database for one period before it is written to the bucket, so a failover that loses the last commits
-//! does not lose it. Old ones stay valid for a while, since a mover that was paused may still write one.
+//! does not lose it. Old ones stay valid for a while, since a mover that was paused may still write one. So may a
+//! request that arrives late, at a store without conditional writes.
 //!
 //! Without an owner, a restored copy of a store would delete what its original still needs: it has the same index, and
 //! often the same credentials.
@@ -137,7 +138,7 @@ impl Claim {
     /// Confirms the claim, and changes the token.
     pub(super) async fn renew(&self, config: &TierConfig, cx: &Context) -> Outcome<()> {
         let (bucket, store) = (&*config.bucket, self.confirm(config, cx).await?);
-        bucket.put(NAME, vec![content(config, &store).into()], None).await?;
+        write(config, &store).await?;
         let (before, next): (Vec<_>, _) = (store.tokens.split(' ').collect(), cx.random());
         let kept = before[before.len().saturating_sub(TOKENS_MAX - 1)..].join(" ");
         let tokens = format!("{kept} {next:016x}");
@@ -154,8 +155,16 @@ pub(super) async fn adopt(config: &TierConfig, store: &BucketOwner) -> Outcome<O
         (Ownership::Foreign, _) => return Err(Ownership::Foreign.refusal(bucket)),
         (found, _) => found,
     };
-    bucket.put(NAME, vec![content(config, store).into()], None).await?;
+    // The other copy may just be changing its token.
+    if write(config, store).await.is_err() {
+        write(config, store).await?;
+    }
     Ok(found)
+}
+
+async fn write(config: &TierConfig, store: &BucketOwner) -> Outcome<()> {
+    let is_written = config.bucket.replace(NAME, content(config, store).into()).await?;
+    is_written.then_some(()).ok_or_else(|| TierError::Bucket(format!("another broker has just changed {NAME}").into()))
 }
 
 fn content(config: &TierConfig, store: &BucketOwner) -> String {

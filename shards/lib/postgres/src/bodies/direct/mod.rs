@@ -4,6 +4,7 @@
 //! [object], waits for the batch that it follows, and hands it on. If there is no upload, the bodies go to the database.
 
 pub(crate) mod object;
+pub(super) mod read_ahead;
 mod uploader;
 
 use std::{
