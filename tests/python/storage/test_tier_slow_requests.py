@@ -34,16 +34,9 @@ def site(tmp_path):
 
 
 def test_a_direct_upload_that_hangs_is_sent_again_and_one_that_fails_falls_back_alone(direct_site):
-    writer, bucket, ports = Writer(direct_site, direct_site.start()), direct_site.bucket, collections.defaultdict(list)
-
-    def name_of(request):
-        ports[request.name].append(request.client_address[1])
-        return is_batch_upload(request) and request.name
-
-    with faults(bucket, first_of_each(name_of, "before")):
+    writer, bucket = Writer(direct_site, direct_site.start()), direct_site.bucket
+    with faults(bucket, first_of_each(lambda request: is_batch_upload(request) and request.name, "before")):
         writer.write_direct()
-    hedge_port = ports[direct_site.holding(writer.values[-1])][1]
-    assert sum(it.count(hedge_port) for it in ports.values()) == 1, "a hedge has a connection of its own"
     assert writer.node.metric(HEDGES) > 0
 
     def fails_alone():
@@ -102,11 +95,13 @@ def test_a_read_that_fails_after_the_time_for_retries_is_sent_again(site):
 @pytest.mark.full
 @pytest.mark.parametrize("fault", HANGS)
 def test_if_one_request_in_a_hundred_hangs_nothing_falls_back_or_fails_and_few_more_are_sent(direct_site, fault):
-    numbers, sent = itertools.count(1), collections.Counter()
+    numbers, sent, connections, on_new_connections = itertools.count(1), collections.Counter(), set(), collections.Counter()
 
     def every_hundredth(request):
         if request.name.startswith("bodies/"):
-            sent[request.command, request.name, request.headers["Range"]] += 1
+            sent[key := (request.command, request.name, request.headers["Range"])] += 1
+            on_new_connections[key] += request.connection not in connections
+        connections.add(request.connection)
         return next(numbers) % 100 == 0 and fault
 
     with faults(direct_site.bucket, every_hundredth) as hit:
@@ -118,6 +113,7 @@ def test_if_one_request_in_a_hundred_hangs_nothing_falls_back_or_fails_and_few_m
     assert (digests(found), code) == (digests(writer.values), 0)
     assert (figures(writer.node)["fallbacks"], reader.tier()["failedReads"], direct_site.local()) == (0, 0, 0)
     assert {"upload", "read"} <= set(hit) and len(sent) == 600 and sent.total() <= 660
+    assert all(on_new_connections[key] >= count - 1 for key, count in sent.items())
     assert writer.node.metric(HEDGES) + reader.metric(HEDGES) <= len(direct_site.bucket.requests) / 11
     assert not checked(reader)["orphans"]
 
@@ -155,11 +151,12 @@ def test_an_upload_that_arrives_after_its_object_was_deleted_leaves_no_orphan(re
         with faults(bucket, first_of_each(name_of, "before")):
             node = site.start()
             if database:
-                Writer(site, node).write_direct()
+                (writer := Writer(site, node)).write_direct()
+                written = writer.values
             else:
-                node.fill(noise(1))
+                node.fill(written := noise(1))
                 site.wait_until_moved()
-        [name] = site.objects()
+        name = site.holding(written[-1])
         ok(node.connect().delete(TOPIC))
         eventually("the end of its row", lambda: name not in site.index())
         bucket.objects[name] = late[name]

@@ -13,12 +13,12 @@
 //! Only direct writes and readers of moved bodies wait for the bucket, and they hold up nobody else.
 //!
 //! ```text
-//! mover      its steps, and the lease         pace       how fast bodies move
-//! selection  which bodies are due             upload     packs them into an object
-//! reaper     frees and deletes objects        recall     brings bodies back
-//! ownership  whose the bucket is              check      the operator's commands
-//! reserver   rows for direct writes           counter    counts the objects
-//! late_uploads  deletes what a late request has brought back
+//! mover         its steps, and the lease       pace     how fast bodies move
+//! selection     which bodies are due           upload   packs them into an object
+//! reaper        frees and deletes objects      recall   brings bodies back
+//! ownership     whose the bucket is            check    the operator's commands
+//! reserver      rows for direct writes         counter  counts the objects
+//! late_uploads  objects that have come back
 //! ```
 //!
 //! Tiering needs no store feature of its own: `bodiesApart` already keeps out the releases that know no holders. Bodies
