@@ -231,6 +231,7 @@ pub fn print_warnings(settings: &mut Settings) {
         .chain(&key)
         .chain(&env_file_warnings(settings.program))
         .chain(&typed)
+        .chain(&settings.file_warnings)
         .chain(&settings.kafka.overridden)
     {
         print_error(settings.program, &format!("warning: {warning}"));
@@ -267,7 +268,7 @@ pub fn log_start(settings: &mut Settings) {
     if !settings.facade.is_child {
         settings::ineffective_settings(settings, variable).iter().for_each(|warning| tracing::warn!("{warning}"));
     }
-    for warning in settings::reading_warnings(settings.program, variable) {
+    for warning in settings::reading_warnings(settings.program, variable).iter().chain(&settings.file_warnings) {
         tracing::warn!("{warning}");
     }
 }

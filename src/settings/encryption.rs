@@ -6,7 +6,7 @@ use queen_store::{Key, KeyRing, MalformedKey};
 use super::{Secret, SettingError};
 
 const KEY: &str = "QUEEN_ENCRYPTION_KEY";
-const PREVIOUS: &str = "QUEEN_ENCRYPTION_KEY_PREVIOUS";
+pub(super) const PREVIOUS: &str = "QUEEN_ENCRYPTION_KEY_PREVIOUS";
 const REQUIRED: &str = "QUEEN_ENCRYPTION_REQUIRED";
 
 /// The keys as they were given.
@@ -14,7 +14,7 @@ const REQUIRED: &str = "QUEEN_ENCRYPTION_REQUIRED";
 pub struct Encryption {
     /// `QUEEN_ENCRYPTION_KEY`
     pub key: Option<Secret>,
-    /// `QUEEN_ENCRYPTION_KEY_PREVIOUS`: keys, separated by commas.
+    /// `QUEEN_ENCRYPTION_KEY_PREVIOUS`: keys, separated by commas or line ends.
     pub previous: Option<Secret>,
     /// `QUEEN_ENCRYPTION_REQUIRED`: whether every queue is encrypted.
     pub is_required: bool,
@@ -78,7 +78,7 @@ impl Encryption {
     }
 
     fn previous(&self) -> impl Iterator<Item = Result<Key, MalformedKey>> {
-        let texts = self.previous.iter().flat_map(|keys| keys.reveal().split(','));
+        let texts = self.previous.iter().flat_map(|keys| keys.reveal().split([',', '\n']));
         texts.filter(|text| !text.trim().is_empty()).map(str::parse)
     }
 }

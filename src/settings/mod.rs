@@ -68,6 +68,8 @@ pub use users::Users;
 pub struct Settings {
     /// The program that they are for. What it does not read has its default.
     pub program: Program,
+    /// What looks like a mistake in the files of secrets.
+    pub file_warnings: Vec<String>,
     /// Where clients connect.
     pub listen: Listen,
     /// Limits of the HTTP edge.
@@ -332,6 +334,7 @@ impl Settings {
             jwt: Jwt::default(),
             users: Users::default(),
             log: Log::default(),
+            file_warnings: Vec::new(),
         };
         let lookup = |name: &str| match lookup(name)? {
             value if facade::CLIENT_VARIABLES.contains(&name) => Some(value.trim().to_owned()),

@@ -62,8 +62,24 @@ pub(super) fn read(
         // As an unset variable, it would turn off what the secret protects.
         _ => return Err(bad_file("it is empty".to_owned())),
     };
+    if let Some(oddity) = oddity(&value).filter(|_| row.name != super::encryption::PREVIOUS) {
+        settings.file_warnings.push(format!("{name}: the file {oddity}; all of it is used as the secret"));
+    }
     let read = row.read(|_| Some(value.clone()), settings);
     read.map_err(|error| wrong(format!("the path of a file with {}", error.expected)))
+}
+
+/// What is probably not meant as a part of a secret, to be read after "the file". It may be, so nothing is removed.
+fn oddity(text: &str) -> Option<&'static str> {
+    let is_in = |quote| text.len() > 1 && text.starts_with(quote) && text.ends_with(quote);
+    Some(match text {
+        _ if text.contains("-----BEGIN ") => return None,
+        _ if text.contains(['\n', '\r']) => "has several lines",
+        _ if text.contains(" #") => "seems to have a comment",
+        _ if is_in('"') || is_in('\'') => "has quotes around its text",
+        _ if text.trim() != text => "has white space around its text",
+        _ => return None,
+    })
 }
 
 /// A file's text without a byte order mark and the line ends behind it. An error is to be read after "it".

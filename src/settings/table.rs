@@ -436,7 +436,8 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_ENCRYPTION_KEY_PREVIOUS",
         Unset::Derived("none"),
         Kind::Secret(field!(encryption.previous)),
-        "More such keys, separated by commas, that are only used for reading while the key is changed; never shown.",
+        "More such keys, separated by commas or line ends, that are only used for reading while the key is changed; never \
+         shown.",
     ),
     setting(
         "QUEEN_ENCRYPTION_REQUIRED",

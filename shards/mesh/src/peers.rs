@@ -33,6 +33,9 @@ pub enum PeersError {
     /// This line of a file, counted from 1, has something else than peers. It is not shown: the file may be that of a secret.
     #[error("line {0} is not host or host:port, or several of them with commas")]
     Line(usize),
+    /// This line has a semicolon beside white space, which may begin a comment or separate peers.
+    #[error("line {0} has a semicolon; use # before a comment, and a comma between peers")]
+    Semicolon(usize),
     /// A file has no peers.
     #[error("there is no peer in it")]
     Empty,
@@ -61,8 +64,8 @@ pub fn parse_peers(text: &str, default_port: u16) -> Result<Vec<Peer>, PeersErro
 }
 
 /// Checks a file of peers, and returns them as a list for [`parse_peers`]. Line ends, commas and semicolons separate them,
-/// quotes are ignored, and `#` begins a comment. Any other text is refused, so that a wrong file cannot replace the peers of
-/// a running broker.
+/// quotes are ignored, and `#` begins a comment, as does a semicolon at the start of a line. Any other text is refused, so
+/// that a wrong file cannot replace the peers of a running broker.
 ///
 /// # Errors
 /// See [`PeersError`].
@@ -70,10 +73,20 @@ pub fn parse_peers_file(text: &str) -> Result<String, PeersError> {
     let is_padding = |sign: char| sign.is_whitespace() || matches!(sign, '"' | '\'' | '\u{feff}');
     let mut entries = Vec::new();
     for (line, number) in text.lines().flat_map(|line| line.split('\r')).zip(1..) {
-        let listed = line.split('#').next().unwrap_or_default().split([',', ';']);
-        for entry in listed.map(|entry| entry.trim_matches(is_padding)).filter(|entry| !entry.is_empty()) {
+        let line = line.split('#').next().unwrap_or_default().trim_matches(is_padding);
+        if line.starts_with(';') {
+            continue;
+        }
+        // A spreadsheet writes no white space around its separators.
+        let mut parts = line.trim_end_matches(|sign| sign == ';' || is_padding(sign)).split(';');
+        if parts.any(|part| part.trim() != part) {
+            return Err(PeersError::Semicolon(number));
+        }
+        for entry in line.split([',', ';']).map(|entry| entry.trim_matches(is_padding)).filter(|it| !it.is_empty()) {
             let (host, port) = split(authority(entry));
-            if !is_host(host) || port.is_some_and(|port| port_number(port).is_none()) {
+            // As in `host // comment` and `[section]`.
+            let is_other_text = entry.contains(char::is_whitespace) || entry.starts_with('[') && !host.contains(':');
+            if is_other_text || !is_host(host) || port.is_some_and(|port| port_number(port).is_none()) {
                 return Err(PeersError::Line(number));
             }
             entries.push(entry);
@@ -85,7 +98,7 @@ pub fn parse_peers_file(text: &str) -> Result<String, PeersError> {
 
 fn is_host(text: &str) -> bool {
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-    let is_label = |label: &str| (1..=63).contains(&label.len()) && label.bytes().all(fits);
+    let is_label = |label: &str| (1..=63).contains(&label.len()) && label.bytes().all(fits) && !label.starts_with('-');
     let is_name = text.len() <= 253 && text.strip_suffix('.').unwrap_or(text).split('.').all(is_label);
     // Digits alone are a port, or a part of an address.
     text.parse::<IpAddr>().is_ok() || (is_name && text.bytes().any(|byte| byte.is_ascii_alphabetic()))
@@ -155,6 +168,7 @@ mod tests {
             "a\n[::1]:7\n",
             "\u{feff}a \r\n\r\n\t[::1]:7",
             "a\r[::1]:7",
+            ";old\na;\n ; older, oldest\n[::1]:7",
             "# brokers, all\na, # one\n[::1]:7,",
             "\"a\";\"[::1]:7\"",
         ] {
@@ -166,6 +180,12 @@ mod tests {
     fn a_file_with_anything_else_is_refused_by_its_line() {
         for line in ["b c", "b:x", "b:", "b:70000", "b,6633", "10.0.0", "PEERS=b", "- b", "[::1]7", &"ab".repeat(32)] {
             assert_eq!(parse_peers_file(&format!("a\r\n\r\n{line}")), Err(PeersError::Line(3)), "{line}");
+        }
+        for line in ["b // old, older", "--old", "[peers]"] {
+            assert_eq!(parse_peers_file(line), Err(PeersError::Line(1)), "{line}");
+        }
+        for line in ["b ;old", "b; old"] {
+            assert_eq!(parse_peers_file(line), Err(PeersError::Semicolon(1)), "{line}");
         }
         assert_eq!(parse_peers_file("# nobody\n"), Err(PeersError::Empty));
     }

@@ -5,6 +5,7 @@
 //! [maintenance](crate::maintenance) all pass [`Database::start`].
 
 use std::{
+    cell::RefCell,
     fmt,
     future::Future,
     path::Path,
@@ -41,6 +42,7 @@ use queen_storage::{
 use crate::{
     StoreError,
     maintenance::{Maintenance, compaction, thread::MaintenanceThread},
+    times::{JobTimes, Times},
 };
 
 /// Which database to use, and how to connect to it.
@@ -83,6 +85,7 @@ struct Parts<P> {
     kind: Kind<P>,
     outcomes: Arc<Outcomes>,
     tier: Arc<Reader>,
+    times: RefCell<JobTimes>,
 }
 
 enum Kind<P> {
@@ -142,19 +145,19 @@ impl DatabaseInit {
             }
         };
         let (parts, (declarations, control)) =
-            (Parts { maintenance: maintenance?, kind, outcomes, tier }, data.unzip());
+            (Parts { maintenance: maintenance?, kind, outcomes, tier, times: RefCell::default() }, data.unzip());
         Ok(OpenDatabase { init: Self { parts, requests }, declarations, control })
     }
 
     /// Starts the database on this executor.
     #[must_use]
     pub fn start(self) -> Database {
-        let Self { parts: Parts { maintenance, kind, outcomes, tier }, mut requests } = self;
+        let Self { parts: Parts { maintenance, kind, outcomes, tier, times }, mut requests } = self;
         let kind = match kind {
             Kind::Sqlite(threads) => Kind::Sqlite(threads),
             Kind::Postgres(init) => Kind::Postgres(Postgres::start(*init)),
         };
-        let database = Database(Rc::new(Parts { maintenance, kind, outcomes, tier }));
+        let database = Database(Rc::new(Parts { maintenance, kind, outcomes, tier, times }));
         let weak = Rc::downgrade(&database.0);
         rt::spawn_local(async move {
             while let Some(((job, reply), parts)) = requests.next().await.zip(weak.upgrade()) {
@@ -207,6 +210,17 @@ impl Database {
             (job, Kind::Sqlite(threads)) => threads.start_job(number, job),
             (job, Kind::Postgres(postgres)) => postgres.start_job(number, job),
         });
+    }
+
+    /// Starts work of the log, and measures its time.
+    pub(crate) fn start_work(&self, number: u64, work: Work) {
+        self.0.times.borrow_mut().start(number, &work);
+        self.start(number, Job::Log(work));
+    }
+
+    /// What `of` takes of the times of the log's commits, and of those of its reads.
+    pub(crate) fn times<T>(&self, of: fn(&Times) -> T) -> [T; 2] {
+        self.0.times.borrow().read(of)
     }
 
     /// Starts a query at once, and returns a future of its output. Dropping that does not stop it.
@@ -281,7 +295,11 @@ impl Database {
             self.outcomes().forget_waker();
             coop::unpaused(|| threads.poll(cx));
         }
-        self.outcomes().poll(cx)
+        let done = self.outcomes().poll(cx);
+        if let Poll::Ready(outcomes) = &done {
+            self.0.times.borrow_mut().end(outcomes);
+        }
+        done
     }
 
     /// What this broker's compaction has done.

@@ -13,6 +13,7 @@ pub mod maintenance;
 mod role;
 mod spool;
 mod tier_commands;
+mod times;
 
 pub use config::StoreConfig;
 pub use database::{Database, DatabaseConfig, DatabaseInit, DatabaseOptions, OpenDatabase};

@@ -132,6 +132,19 @@ def test_open_calls_pass_to_the_next_batch_even_past_one_that_is_refused(broker,
     assert [line.get("reply") or line["code"] for line in connection.lines()] == ["kept", "no_reply", "new"]
 
 
+@pytest.mark.parametrize("blank", [b"\r\n", b"\r\n" * 8, b"\r\n\r"])
+def test_empty_lines_behind_a_pipelined_batch_do_not_end_its_response(broker, worker, blank):
+    connection = Connection(broker)
+    connection.socket.sendall(connection.encode([call(1), call(2)], pipelined=True) + blank)
+    inboxes = take(worker, 2)
+    reply(worker, inboxes[1], "first")
+    response = connection.response()
+    assert json.loads(response.readline()).get("reply") == "first"
+    connection.socket.sendall(b"\n" * blank.endswith(b"\r") + connection.encode([], cancel=[2]))
+    assert json.loads(response.read()) == {"open": 1}
+    assert codes(connection.lines()) == {2: "no_reply"}
+
+
 def test_two_empty_batches_show_whether_pipelining_gets_through(broker):
     connection = Connection(broker)
     connection.socket.sendall(connection.encode([], pipelined=True) * 2)

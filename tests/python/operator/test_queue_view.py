@@ -52,7 +52,7 @@ def test_a_queue_beyond_the_limit_of_the_metrics_has_rates_for_its_own_tenant(tm
     other.run("queue", "set", kind, f"--{kind}", f"sla={TARGET}")
     eventually("the other tenant's SLA", lambda: other.json("queue", "show", kind)["sla"])
     assert eventually("rates", lambda: view_during_traffic(own, own, kind))["sla"] is None
-    assert other.json("queue", "show", kind)["rates"] == {"pushed": 0, "pushedBytes": 0, "delivered": 0}
+    assert other.json("queue", "show", kind)["rates"] == {"pushed": 0, "pushedBytes": 0, "delivered": 0, "refused": 0}
 
 
 @pytest.mark.parametrize("query, cause", [("", "`queue`"), ("queue=", "`queue`"), ("queue=q&kind=kafka", "`kind`")])

@@ -67,6 +67,30 @@ def test_settings_that_a_database_url_overrides_are_named_without_their_values(t
         assert "no effect" not in check(PG_HOST="db.example", **parts).stderr
 
 
+@pytest.mark.parametrize(("text", "oddity"), [
+    ("# changed in May\r\ns3cret", "several lines"), ("s3cret # changed in May", "comment"), ('"s3cret"', "quotes"),
+    ("s3cret ", "white space"),
+])
+def test_what_stands_around_a_secret_in_its_file_gets_a_warning(tmp_path, text, oddity):
+    checked = check(**in_files(tmp_path, {"QUEEN_SYNC_SECRET": text}))
+    assert re.search(f"QUEEN_SYNC_SECRET_FILE: .*{oddity}", checked.stderr) and "s3cret" not in checked.stderr
+
+
+def test_previous_keys_may_each_have_a_line(tmp_path):
+    keys = {"QUEEN_ENCRYPTION_KEY": KEY, "QUEEN_ENCRYPTION_KEY_PREVIOUS": f"\ufeff{'cd' * 32}\r\n{'ef' * 32}"}
+    checked = check(**in_files(tmp_path, keys, "\r\n"))
+    assert checked.returncode == 0 and "ENCRYPTION" not in checked.stderr
+
+
+@pytest.mark.parametrize(("line", "outcome"), [
+    (";old", "=a,b\n"), (" ; old, older", "=a,b\n"), ("c ;old", "line 2 has a semicolon"), ("c // old, older", "line 2 is not"),
+    ("--old", "line 2 is not"), ("[old]", "line 2 is not"),
+])
+def test_a_comment_in_the_file_of_peers_never_becomes_a_peer(tmp_path, line, outcome):
+    checked = check(**in_files(tmp_path, {"QUEEN_MESH_PEERS": f"\ufeffa\r\n{line}\r\nb"}))
+    assert outcome in checked.stdout + checked.stderr
+
+
 def test_a_secret_in_both_forms_is_refused(tmp_path):
     ended = check(JWT_SECRET=SECRET, **in_files(tmp_path, {"JWT_SECRET": SECRET}))
     assert ended.returncode == 2 and "unset where JWT_SECRET is set" in ended.stderr and SECRET not in ended.stderr

@@ -9,11 +9,15 @@ use futures_util::future::select;
 use queen_listener::net::stream::Stream;
 use queen_runtime as rt;
 use queen_wire::{
+    http::without_blank_lines,
     json::write::Value,
     response::{self, Head},
 };
 
-use crate::{http::Edge, shard::error::Code};
+use crate::{
+    http::Edge,
+    shard::{error::Code, refusal_log},
+};
 
 /// How many of a shard's connections may wait for their request. Their descriptors are among those reserved for it.
 const WAITING_MAX: usize = 16;
@@ -41,7 +45,7 @@ impl Overflow {
         rt::spawn_local(async move {
             let mut request = Vec::new();
             rt::timeout(TIMEOUT, select(pin!(read_head(&mut stream, &mut request)), displaced)).await;
-            let response = response_to(&edge, &request);
+            let response = response_to(&edge, &stream, without_blank_lines(&request));
             if !stream.is_handshaking() {
                 // An empty socket takes so few bytes at once, unless the client is gone.
                 rt::timeout(TIMEOUT, poll_fn(|cx| stream.poll_write(cx, &response))).await;
@@ -54,7 +58,7 @@ impl Overflow {
 
 async fn read_head(stream: &mut Stream, request: &mut Vec<u8>) {
     let mut buffer = [0; REQUEST_BYTES_MAX];
-    while !request.windows(4).any(|bytes| bytes == b"\r\n\r\n")
+    while !without_blank_lines(request).windows(4).any(|bytes| bytes == b"\r\n\r\n")
         && let room @ 1.. = REQUEST_BYTES_MAX - request.len()
         && let Ok(read @ 1..) = poll_fn(|cx| stream.poll_read(cx, &mut buffer[..room])).await
     {
@@ -62,7 +66,7 @@ async fn read_head(stream: &mut Stream, request: &mut Vec<u8>) {
     }
 }
 
-fn response_to(edge: &Edge, request: &[u8]) -> Vec<u8> {
+fn response_to(edge: &Edge, stream: &Stream, request: &[u8]) -> Vec<u8> {
     let mut words = request.split(|byte| matches!(byte, b' ' | b'?'));
     let (mut body, mut response) = (Vec::new(), Vec::new());
     let head = if matches!((words.next(), words.next()), (Some(b"GET" | b"HEAD"), Some(b"/livez"))) {
@@ -72,6 +76,8 @@ fn response_to(edge: &Edge, request: &[u8]) -> Vec<u8> {
     } else {
         edge.metrics.counters_mut().refused += 1;
         let message = "The node has as many connections as QUEEN_HTTP_MAX_CONNECTIONS or `ulimit -n` allows; try again";
+        let reason = "the limit of QUEEN_HTTP_MAX_CONNECTIONS or `ulimit -n` is reached";
+        refusal_log::warn(refusal_log::address_of(stream), "refused an HTTP connection", reason);
         response::append_error(&mut body, message, Code::Overloaded.word());
         Head { retry_after_s: Code::Overloaded.retry_after_s(), ..Head::json(Code::Overloaded.status()) }
     };

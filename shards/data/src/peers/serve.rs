@@ -26,7 +26,7 @@ use queen_runtime::{self as rt, Notify, Task, timeout};
 use queen_wire::{
     http::Request as HttpRequest,
     mesh::Secret,
-    peer::{Accepted, AcceptedEvent, Answer, Ask, Chunk, LABEL, Limits, Read, Request},
+    peer::{Accepted, AcceptedEvent, Answer, Ask, Chunk, LABEL, Limits, PeerError, Read, Request},
 };
 
 use super::{
@@ -45,6 +45,7 @@ use crate::{
         owners::OwnerReply,
         pending::ParkedPermit,
         protocol::{self, AdoptAsk, DataProtocol, Tell},
+        refusal_log,
         reply::PopResult,
     },
 };
@@ -94,6 +95,7 @@ async fn serve_link(peers: &Rc<Peers>, reporter: Rc<dyn Reporter>, stream: &mut 
         lacks_users: Cell::new(false),
         dialled: Cell::new(None),
     });
+    let from = refusal_log::address_of(stream);
     let mut pipe = match Pipe::new(peers, stream, early, SILENCE_TIMEOUT) {
         Ok(pipe) => pipe,
         Err(error) => return tracing::debug!(shard = peers.id(), "cannot set up a peer link: {error}"),
@@ -101,7 +103,12 @@ async fn serve_link(peers: &Rc<Peers>, reporter: Rc<dyn Reporter>, stream: &mut 
     let handshake = timeout(HANDSHAKE_TIMEOUT, poll_fn(|cx| link.poll(cx, &mut pipe, true))).await;
     let outcome = match handshake {
         None => Err(io::ErrorKind::TimedOut.into()),
-        Some(Err(error)) => Err(error),
+        Some(Err(error)) => {
+            if let Some(cause) = error.get_ref().and_then(|cause| cause.downcast_ref::<PeerError>()) {
+                refusal_log::warn(from, "refused a peer link", cause);
+            }
+            Err(error)
+        }
         Some(Ok(())) => {
             let used = secret.only(link.connection.borrow().is_by_previous());
             let dialled = link.dialled.take().unwrap_or_default();

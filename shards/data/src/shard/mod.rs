@@ -34,6 +34,7 @@ pub(crate) mod plain_topics;
 pub(crate) mod protocol;
 pub(crate) mod quotas;
 pub(crate) mod rate;
+pub(crate) mod refusal_log;
 pub(crate) mod reply;
 mod sharded;
 pub(crate) mod store;

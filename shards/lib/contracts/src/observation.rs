@@ -99,6 +99,17 @@ pub struct StoreOverview {
     pub counted_at: Option<Instant>,
 }
 
+/// The store role's times since its start, in the fine buckets of the live report.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StoreLatencies {
+    /// How long messages have waited for their delivery.
+    pub deliveries: Latencies,
+    /// How long the database has taken to commit.
+    pub commits: Latencies,
+    /// How long it has taken to read.
+    pub reads: Latencies,
+}
+
 /// What the parts of the store role report about themselves.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoreFigures {
@@ -125,6 +136,10 @@ pub struct StoreFigures {
 pub struct StoreObservation {
     /// The deliveries of durable messages.
     pub delivered: TimeHistogram,
+    /// How long the database has taken to commit.
+    pub commits: TimeHistogram,
+    /// How long it has taken to read.
+    pub reads: TimeHistogram,
     /// The backlogs as they were last counted. Empty before that.
     pub backlogs: Arc<Backlogs>,
 }

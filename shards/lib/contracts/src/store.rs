@@ -15,7 +15,7 @@ use queen_model::{
 
 use crate::{
     control::{Control, ControlAsk, DurableLimits},
-    observation::{Latencies, StoreObservation, StoreOverview, TransactionCounts},
+    observation::{StoreLatencies, StoreObservation, StoreOverview, TransactionCounts},
     queries::{AnyRead, AnyWrite, Output},
     spool::{SpoolOutcome, SpoolStatus},
     usage::DurableUsage,
@@ -200,9 +200,8 @@ pub enum StoreAsk {
     /// Count what is due of the durable queues, and send the results. Answered by [`StoreAnswer::Overview`] within half a
     /// second, with older results if the database takes longer.
     Overview,
-    /// Send how long messages have waited for their delivery since the start. Answered at once, by
-    /// [`StoreAnswer::Deliveries`].
-    Deliveries,
+    /// Send the times of deliveries and of the database. Answered at once, by [`StoreAnswer::Latencies`].
+    Latencies,
     /// Read a page of the queues' meters, from this queue on. Answered at once, by [`StoreAnswer::Meters`].
     Meters(crate::meters::Selection, Option<Box<(TenantId, Arc<str>)>>),
     /// Say who has taken these leases at this broker. Answered at once, by [`StoreAnswer::Holders`].
@@ -266,8 +265,8 @@ pub enum StoreAnswer {
     Figures(Box<crate::observation::StoreFigures>),
     /// The role's part of the live report.
     Overview(Box<StoreOverview>),
-    /// How long messages have waited for their delivery.
-    Deliveries(Latencies),
+    /// The times of deliveries and of the database.
+    Latencies(Box<StoreLatencies>),
     /// A page of the queues' meters.
     Meters(Box<crate::meters::MeterPage>),
     /// The holder of each lease, if it is known.

@@ -44,6 +44,7 @@ impl<T: Copy> Log<T> {
         self.check_isolation();
         self.check_kafka_transactions(&jobs);
         self.check_room();
+        self.check_listings();
         self.push_order.check(&self.ops);
         self.bounds.check(|key| self.ops.get(key).is_some());
         let will_end = |wait: &Wait| self.will_end(wait, &jobs) || self.jobs.will_create(wait);

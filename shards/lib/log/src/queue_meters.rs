@@ -95,6 +95,10 @@ impl QueueMeters {
         self.update(row, mono_us, |entry| entry.meter.lease_expired());
     }
 
+    pub(crate) fn refused(&mut self, row: &QueueRow, mono_us: u64) {
+        self.update(row, mono_us, |entry| entry.meter.refused(mono_us));
+    }
+
     pub(crate) fn deleted(&mut self, name: &QueueName) {
         self.entries.remove(name);
     }
@@ -242,7 +246,7 @@ impl QueueMeters {
             queen_coop::spend(1);
             if is_full && entry.meter.target().is_none() && entry.used_us + IDLE_US < mono_us {
                 idle.push(name.clone());
-            } else if entry.meter.is_in(selection) {
+            } else if entry.meter.is_in(selection, mono_us) {
                 let reading = entry.meter.read(name.0, Arc::clone(&name.1), overdue(name), mono_us);
                 readings.push(Reading { lacks_groups: entry.lacks_groups, ..reading });
             }

@@ -67,14 +67,25 @@ impl Backoff {
         self.first_ms > Some(0)
     }
 
+    /// The factor in force.
+    #[must_use]
+    pub fn growth_factor(&self) -> u32 {
+        self.factor.unwrap_or(FACTOR_DEFAULT)
+    }
+
+    /// The longest delay in force.
+    #[must_use]
+    pub fn ceiling_ms(&self) -> u32 {
+        self.max_ms.filter(|&max_ms| max_ms > 0).unwrap_or(self.first_ms.unwrap_or(0).max(CEILING_DEFAULT_MS))
+    }
+
     /// The delay after a message's `nth` failure, counted from 1. `random` chooses the jitter.
     #[must_use]
     pub fn delay_ms(&self, nth: i64, random: u64) -> u64 {
         let first_ms = self.first_ms.unwrap_or(0);
-        let ceiling_ms = self.max_ms.filter(|&max_ms| max_ms > 0).unwrap_or(first_ms.max(CEILING_DEFAULT_MS));
         let steps = u32::try_from(nth.max(1) - 1).unwrap_or(u32::MAX);
-        let growth = self.factor.unwrap_or(FACTOR_DEFAULT).saturating_pow(steps);
-        let full_ms = u64::from(first_ms.saturating_mul(growth).min(ceiling_ms));
+        let growth = self.growth_factor().saturating_pow(steps);
+        let full_ms = u64::from(first_ms.saturating_mul(growth).min(self.ceiling_ms()));
         let jitter_max_ms = full_ms * u64::from(self.jitter_percent.unwrap_or(0).min(100)) / 100;
         full_ms - random % (jitter_max_ms + 1)
     }

@@ -171,9 +171,21 @@ fn member_health(status: &Value) -> String {
 }
 
 fn latency(status: &Value) -> String {
-    let latency = ["requests", "deliveries"].into_iter().filter(|of| status["latency"][of].is_object());
+    let times = &status["latency"];
+    let rows = [
+        ("requests", "requests"),
+        ("durable requests", "durableRequests"),
+        ("ephemeral requests", "ephemeralRequests"),
+        // An older broker has only the sum of both kinds.
+        ("deliveries", if times["durableDeliveries"].is_null() { "deliveries" } else { "" }),
+        ("durable deliveries", "durableDeliveries"),
+        ("ephemeral deliveries", "ephemeralDeliveries"),
+        ("database commits", "storeCommits"),
+        ("database reads", "storeReads"),
+    ];
+    let rows = rows.into_iter().filter(|(_, name)| times[name].is_object());
     cells::section(
-        &latency.map(|of| json!({ "of": of, "is": status["latency"][of] })).collect(),
+        &rows.map(|(label, name)| json!({ "of": label, "is": times[name] })).collect(),
         &[
             ("LAST MINUTE", "/of", plain),
             ("COUNT", "/is/count", plain),
@@ -185,7 +197,11 @@ fn latency(status: &Value) -> String {
 }
 
 fn refusals(status: &Value) -> String {
-    cells::section(
+    let queues = cells::section(
+        &status["refusingQueues"],
+        &[("REFUSING PUSHES", "/name", plain), ("KIND", "/kind", plain), ("TENANT", "/tenant", plain)],
+    );
+    let codes = cells::section(
         &status["refusals"],
         &[
             ("REFUSED", "/code", plain),
@@ -193,7 +209,8 @@ fn refusals(status: &Value) -> String {
             ("LAST MINUTE", "/lastMinute", plain),
             ("TOTAL", "/total", plain),
         ],
-    )
+    );
+    codes + &queues
 }
 
 fn health(status: &Value) -> String {

@@ -25,6 +25,8 @@ pub struct Traffic {
     pub waited_us: u64,
     /// Leases that have expired: of a durable partition, or of an ephemeral message.
     pub expired_leases: u64,
+    /// Pushes that were refused for lack of room.
+    pub refused_pushes: u64,
 }
 
 /// An amount of messages.
@@ -52,6 +54,8 @@ pub enum Selection {
     WithTarget,
     /// The same, without making the store look for targets that other brokers have set.
     WithKnownTarget,
+    /// Those of queues that have refused a push in the time that [`Rates`] cover.
+    Refusing,
 }
 
 /// A queue's meter at one moment.
@@ -80,6 +84,7 @@ impl AddAssign for Reading {
     fn add_assign(&mut self, Self { traffic, size, sla, hour, .. }: Self) {
         self.traffic.pushed += traffic.pushed;
         self.traffic.expired_leases += traffic.expired_leases;
+        self.traffic.refused_pushes += traffic.refused_pushes;
         self.traffic.deliveries.iter_mut().zip(traffic.deliveries).for_each(|(sum, count)| *sum += count);
         self.traffic.waited_us = self.traffic.waited_us.saturating_add(traffic.waited_us);
         self.size.iter_mut().zip(size).for_each(|(sum, size)| *sum += size);
@@ -122,6 +127,12 @@ impl Meter {
         self.traffic.pushed += size;
     }
 
+    /// Counts a push that was refused.
+    pub fn refused(&mut self, now_us: u64) {
+        self.window.advance(&self.traffic, now_us);
+        self.traffic.refused_pushes += 1;
+    }
+
     /// Counts messages that a group gets for the first time.
     #[inline]
     pub fn delivered(&mut self, messages: u64, waited_us: u64, now_us: u64) {
@@ -148,8 +159,12 @@ impl Meter {
 
     /// Whether it is among the selected ones.
     #[must_use]
-    pub fn is_in(&self, selection: Selection) -> bool {
-        selection == Selection::All || self.budget.is_some()
+    pub fn is_in(&self, selection: Selection, now_us: u64) -> bool {
+        match selection {
+            Selection::All => true,
+            Selection::WithTarget | Selection::WithKnownTarget => self.budget.is_some(),
+            Selection::Refusing => self.traffic.refused_pushes > 0 && self.rates(now_us).refused > 0.0,
+        }
     }
 
     /// Reads it, given the queue's [overdue](Compliance::overdue) messages.

@@ -24,6 +24,9 @@ pub struct Rates {
     pub pushed_bytes: f64,
     /// First deliveries to each group.
     pub delivered: f64,
+    /// Refused pushes. An older broker does not send them.
+    #[serde(default)]
+    pub refused: f64,
 }
 
 impl Sum for Rates {
@@ -32,6 +35,7 @@ impl Sum for Rates {
             pushed: sum.pushed + part.pushed,
             pushed_bytes: sum.pushed_bytes + part.pushed_bytes,
             delivered: sum.delivered + part.delivered,
+            refused: sum.refused + part.refused,
         })
     }
 }
@@ -40,7 +44,7 @@ impl Sum for Rates {
 #[derive(Clone, Copy, Debug, Default)]
 struct Mark {
     at_us: u64,
-    counts: [u64; 3],
+    counts: [u64; 4],
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -51,8 +55,8 @@ pub(crate) struct RateWindow {
     end_us: u64,
 }
 
-fn counts(traffic: &Traffic) -> [u64; 3] {
-    [traffic.pushed.messages, traffic.pushed.bytes, traffic.deliveries.iter().sum()]
+fn counts(traffic: &Traffic) -> [u64; 4] {
+    [traffic.pushed.messages, traffic.pushed.bytes, traffic.deliveries.iter().sum(), traffic.refused_pushes]
 }
 
 impl RateWindow {
@@ -65,7 +69,7 @@ impl RateWindow {
     }
 
     #[cold]
-    fn begin_period(&mut self, counts: [u64; 3], now_us: u64) {
+    fn begin_period(&mut self, counts: [u64; 4], now_us: u64) {
         let mark = |at_us| Mark { at_us, counts };
         (self.previous, self.current) = match self.end_us {
             0 => (mark(now_us), mark(now_us)),
@@ -79,16 +83,23 @@ impl RateWindow {
         self.advance(traffic, now_us);
         let (counts, span_us) = (counts(traffic), now_us.saturating_sub(self.previous.at_us).max(SPAN_US_MIN));
         let rate = |at: usize| (counts[at] - self.previous.counts[at]) as f64 * 1e6 / span_us as f64;
-        Rates { pushed: rate(0), pushed_bytes: rate(1), delivered: rate(2) }
+        Rates { pushed: rate(0), pushed_bytes: rate(1), delivered: rate(2), refused: rate(3) }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Meter, Size};
+    use crate::{Meter, Selection, Size};
 
     const SECOND_US: u64 = 1_000_000;
+
+    #[test]
+    fn a_queue_counts_as_refusing_for_up_to_twenty_seconds() {
+        let mut meter = Meter::default();
+        meter.refused(100 * SECOND_US);
+        assert_eq!([100, 119, 120].map(|at_s| meter.is_in(Selection::Refusing, at_s * SECOND_US)), [true, true, false]);
+    }
 
     #[test]
     fn a_steady_rate_is_right_from_the_first_second_and_falls_to_zero_after_it() {
@@ -98,7 +109,7 @@ mod tests {
             meter.delivered(2, 0, second * SECOND_US);
             assert_eq!(
                 meter.rates((second + 1) * SECOND_US),
-                Rates { pushed: 5.0, pushed_bytes: 50.0, delivered: 2.0 }
+                Rates { pushed: 5.0, pushed_bytes: 50.0, delivered: 2.0, refused: 0.0 }
             );
         }
         assert_eq!(meter.rates(168 * SECOND_US), Rates::default());

@@ -41,7 +41,7 @@ use hashbrown::HashMap;
 use queen_contracts::{
     Control, Feature, Switch,
     mesh::MeshProtocol,
-    observation::{StoreFigures, StoreObservation, TransactionCounts},
+    observation::{StoreFigures, StoreLatencies, StoreObservation, TransactionCounts},
     queries::{Output, reads::FindEndedLeases},
     store::{Declaration, StoreAnswer, StoreAsk, StoreEvent, StoreProtocol},
 };
@@ -532,7 +532,8 @@ impl Role {
                 StoreAsk::ControlApplied { version } => self.control.applied(ticket, version, &self.port),
                 StoreAsk::Observe => {
                     let delivered = self.log.delivery_times();
-                    let observation = StoreObservation { delivered, backlogs: self.survey.watch() };
+                    let [commits, reads] = self.database.times(|times| times.coarse);
+                    let observation = StoreObservation { delivered, commits, reads, backlogs: self.survey.watch() };
                     self.port.answer(ticket, StoreAnswer::Observed(Box::new(observation)));
                 }
                 StoreAsk::Figures => {
@@ -556,8 +557,11 @@ impl Role {
                     let holders = leases.iter().map(|&lease| self.log.leases().holder(lease)).collect();
                     self.port.answer(ticket, StoreAnswer::Holders(holders));
                 }
-                StoreAsk::Deliveries => {
-                    self.port.answer(ticket, StoreAnswer::Deliveries(self.log.delivery_latencies().clone()));
+                StoreAsk::Latencies => {
+                    let [commits, reads] = self.database.times(|times| times.fine.clone());
+                    let latencies =
+                        StoreLatencies { deliveries: self.log.delivery_latencies().clone(), commits, reads };
+                    self.port.answer(ticket, StoreAnswer::Latencies(Box::new(latencies)));
                 }
                 StoreAsk::CountTransactions => {
                     self.port.answer(ticket, StoreAnswer::Transactions(Box::new(self.count_transactions())))

@@ -70,7 +70,13 @@ const HISTORY: Kind = shape(
         ),
         always("stepMs", Count, "The length of a step."),
         always("requests", SERIES, "The times to answer a request."),
-        always("deliveries", SERIES, "The times from a push to its delivery."),
+        always("durableRequests", SERIES, "Those of the routes for durable queues and keys, and Kafka's."),
+        always("ephemeralRequests", SERIES, "Those of the routes for ephemeral queues."),
+        always("deliveries", SERIES, "The times from a push to its delivery, in both kinds of queues."),
+        always("durableDeliveries", SERIES, "Those of durable queues."),
+        always("ephemeralDeliveries", SERIES, "Those of ephemeral queues."),
+        always("storeCommits", SERIES, "The times that the database took to commit."),
+        always("storeReads", SERIES, "The times that it took to read."),
         always(
             "rates",
             Object(&[
@@ -185,7 +191,7 @@ const MEMBER: Kind = shape(
         maybe(
             "status",
             Any,
-            "With `cluster=true`, its own live view without `history`, `queues`, `groups` and `slas`. Null if it is missing.",
+            "With `cluster=true`, its own live view without `history`, `queues`, `groups`, `refusingQueues` and `slas`. Null if it is missing.",
         ),
     ],
 );
@@ -243,7 +249,13 @@ pub(crate) const LIVE: Kind = shape(
                     PERCENTILES,
                     "The times to answer, without monitoring and requests that wait by wish.",
                 ),
-                always("deliveries", PERCENTILES, "The times from a push to its delivery."),
+                always("durableRequests", PERCENTILES, "Those of the routes for durable queues and keys, and Kafka's."),
+                always("ephemeralRequests", PERCENTILES, "Those of the routes for ephemeral queues."),
+                always("deliveries", PERCENTILES, "The times from a push to its delivery, in both kinds of queues."),
+                always("durableDeliveries", PERCENTILES, "Those of durable queues."),
+                always("ephemeralDeliveries", PERCENTILES, "Those of ephemeral queues."),
+                always("storeCommits", PERCENTILES, "The times that the database took to commit."),
+                always("storeReads", PERCENTILES, "The times that it took to read."),
             ]),
             "The times of the last `windowSeconds`.",
         ),
@@ -260,6 +272,11 @@ pub(crate) const LIVE: Kind = shape(
         AllOf(super::parts::MEMBERS),
         always("queues", List(&QUEUE), "At most 100, the one with the oldest waiting message first."),
         always("groups", List(&GROUP), "At most 100, the one furthest behind first."),
+        always(
+            "refusingQueues",
+            List(&Object(&[TENANT, QUEUE_KIND, always("name", Text, "Its name.")])),
+            "The measured queues that had no room for a push in the last 10 to 20 seconds. The first 100 by name.",
+        ),
         always(
             "slas",
             OrNull(&List(&SLA)),
@@ -278,6 +295,7 @@ const RATES: Kind = shape(
         always("pushed", Number, "Pushed messages."),
         always("pushedBytes", Number, "Their bytes."),
         always("delivered", Number, "First deliveries to each group."),
+        always("refused", Number, "Pushes that it had no room for."),
     ],
 );
 

@@ -65,9 +65,23 @@ pub(super) const RETENTION: &[Entry] = &[
 pub(super) const PRIORITY: Entry =
     always("priority", Integer, "With `QUEEN_JOB_OPTIONS`: a pop over several queues takes the higher one first.");
 
+const EFFECTS: &[Entry] = &[
+    maybe(
+        "ineffectiveOptions",
+        Map(&Text),
+        "With all options: those that have no effect at this broker, each with the reason. A topic config is named like \
+         `kafkaConfigs.flush.ms`.",
+    ),
+    maybe(
+        "defaultOptions",
+        Map(&Kind::Any),
+        "With all options: those in force that `options` lacks until they are set.",
+    ),
+];
+
 const OPTIONS: Kind = shape(
     "QueueOptions",
-    "The options that are in force for a durable queue.",
+    "The options of a durable queue.",
     &[
         AllOf(COMMON_OPTIONS),
         always("delayedProcessing", Integer, "Seconds until a pushed message can be popped."),
@@ -101,6 +115,7 @@ pub(crate) const CONFIGURED: Kind = shape(
         null("partitionId"),
         always("storage", Word(&["segments"]), "How messages are stored."),
         always("options", OPTIONS, "All its options."),
+        AllOf(EFFECTS),
         maybe(
             "encryptionActive",
             Boolean,
@@ -193,6 +208,7 @@ const DETAILS: Kind = shape(
         AllOf(TOPIC_OPTIONS),
         RETAINED_BYTES,
         always("options", OPTIONS, "All its options."),
+        AllOf(EFFECTS),
         always("segments", SEGMENTS, "Its segments."),
         always("totals", COUNTS, "Its messages."),
         always("partitions", List(&PARTITION), "Its partitions."),
@@ -208,6 +224,7 @@ const WITHOUT_COUNTS: Kind = shape(
         AllOf(IDENTITY),
         AllOf(TOPIC_OPTIONS),
         maybe("options", OPTIONS, "All its options, if the caller may see them."),
+        AllOf(EFFECTS),
     ],
 );
 

@@ -75,7 +75,7 @@ impl Connection {
                     .filter(|it| it.reply.as_ref().err().is_none_or(|error| error.code == Code::NoReply))
                     .for_each(|it| it.reply = Err(refusal.clone().for_queued_call()));
             }
-            let passes_on = may_pass_on && !self.input.bytes.is_empty() && !calls.has_results();
+            let passes_on = may_pass_on && self.input.has_next_request() && !calls.has_results();
             let (open, is_last) = (passes_on.then(|| calls.len()), passes_on || calls.is_empty());
             let is_large = results.last().is_some_and(|result| result.reply_bytes() > coop::STEP_BYTES);
             let mut write = Some(|this: &mut Self, out: &mut ResponseBuffer| {
@@ -105,7 +105,7 @@ impl Connection {
             return Poll::Ready(Ok(Woken::ToWrite));
         }
         let ended = self.poll_ahead(cx)?;
-        if may_pass_on && !self.input.bytes.is_empty() {
+        if may_pass_on && self.input.has_next_request() {
             return Poll::Ready(Ok(Woken::ToWrite));
         }
         self.timer.arm(due_ms, cx);

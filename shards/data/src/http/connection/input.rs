@@ -3,7 +3,7 @@
 use queen_coop as coop;
 use queen_listener::net::requests::Reservation;
 use queen_runtime as rt;
-use queen_wire::http::{Decoder, Limits, Phase};
+use queen_wire::http::{Decoder, Limits, Phase, without_blank_lines};
 
 use super::{head::HeadCheck, large::is_ephemeral};
 use crate::http::Edge;
@@ -48,6 +48,11 @@ impl Input {
         self.decoder.phase() == Phase::Idle && self.bytes.is_empty()
     }
 
+    /// Whether what was read ahead is more than empty lines.
+    pub(super) fn has_next_request(&self) -> bool {
+        !matches!(without_blank_lines(&self.bytes), b"" | b"\r")
+    }
+
     /// Whether it may take more than one poll to serve what is here, with this many more bytes.
     pub(super) fn is_large_with(&self, more_bytes: usize) -> bool {
         let bytes = self.bytes.len() + more_bytes;
@@ -86,7 +91,8 @@ impl Input {
         let (needed, mut capacity) = (self.bytes.len() + bytes.len(), self.bytes.capacity());
         if needed > capacity {
             // The head may not be parsed yet.
-            if let Some(target) = if self.bytes.is_empty() { bytes } else { &self.bytes }.strip_prefix(b"POST ") {
+            let start = if self.has_next_request() { &self.bytes } else { bytes };
+            if let Some(target) = without_blank_lines(start).strip_prefix(b"POST ") {
                 self.reservation.set_ephemeral(is_ephemeral(target));
             }
             // The buffer grows with what arrives, never by the length that the client declares. That only stops it.

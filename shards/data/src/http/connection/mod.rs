@@ -60,6 +60,7 @@ use crate::{
     shard::{
         error::ApiError,
         protocol::{Ask, MovedConnection},
+        refusal_log::{self, address_of},
     },
 };
 
@@ -261,7 +262,10 @@ impl Connection {
             self.timing.continued(&edge.slow, &self.stream, resumed);
         }
         Poll::Ready(match read {
-            Err(_) => Err(Abort),
+            Err(error) => {
+                refusal_log::warn_if_tls(&self.stream, &error);
+                Err(Abort)
+            }
             Ok(0) => {
                 self.input.has_ended = true;
                 Ok(())
@@ -371,6 +375,7 @@ impl Connection {
                 }
                 Decoded::Failed(error) => {
                     edge.metrics.counters_mut().malformed += 1;
+                    refusal_log::warn(address_of(&self.stream), "refused an invalid HTTP request", error);
                     out.fail(&error);
                     break Next::Close;
                 }
@@ -394,6 +399,7 @@ impl Connection {
                             break Next::Link(Box::new(link));
                         }
                         Err(error) => {
+                            refusal_log::warn(address_of(&self.stream), "refused a Rembus link", &error);
                             let frame = Frame { head_only: request.method == Method::Head, ..Frame::last(started) };
                             out.reply(&frame.with_header_lines(handshake::header_lines(&error)), &error.into());
                             break Next::Close;

@@ -11,7 +11,10 @@ use queen_runtime as rt;
 use queen_wire::http::{HttpError, Phase};
 
 use super::{Abort, Connection, Next, late::LateConnection};
-use crate::http::Edge;
+use crate::{
+    http::Edge,
+    shard::refusal_log::{self, address_of},
+};
 
 /// The lowest rate at which a request body may arrive, in bytes per millisecond: 1 KB/s. The header timeout is added to
 /// the time that this allows.
@@ -155,6 +158,8 @@ impl Connection {
         let min_bytes = (config.min_read_rate * config.idle_timeout_ms / 1000).max(1);
         if self.timer.written_bytes < min_bytes {
             self.edge.metrics.counters_mut().slow_readers += 1;
+            let reason = "its client reads more slowly than QUEEN_HTTP_MIN_READ_RATE";
+            refusal_log::warn(address_of(&self.stream), "closed an HTTP connection", reason);
             self.stream.abandon();
             return Poll::Ready(Err(Abort));
         }

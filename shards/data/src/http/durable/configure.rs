@@ -30,7 +30,7 @@ use queen_wire::{
 
 use super::{
     Plan,
-    ineffective::{Broker, ineffective_options},
+    ineffective::{Broker, append_effects, ineffective_options},
     queue_ids::parse_optional_id,
 };
 use crate::http::{
@@ -47,8 +47,7 @@ const CREATION_PAUSE: Duration = Duration::from_millis(100);
 /// What the response to a configuration needs from the request.
 pub(super) struct ConfigurePlan {
     asked: Box<OptionsPatch>,
-    has_job_options: bool,
-    direct_writes_obstacle: Option<&'static str>,
+    broker: Broker,
     /// Whether the broker has a key.
     has_key: bool,
     /// Whether the store has the feature for encryption.
@@ -71,8 +70,7 @@ impl Edge {
         let mut patch = Box::new(patch(configure)?);
         let plan = ConfigurePlan {
             asked: patch.clone(),
-            has_job_options: self.node.config.has_job_options,
-            direct_writes_obstacle: self.direct_writes_obstacle(),
+            broker: self.option_support(),
             has_key: self.node.config.has_encryption_key,
             has_feature: self.has_feature(Feature::Encryption),
             shows_options: call.guard.allows(Operation::DescribeConfigs, Resource::Topic(&queue)),
@@ -124,6 +122,15 @@ impl Edge {
     fn direct_writes_obstacle(&self) -> Option<&'static str> {
         let lacks_feature = !self.has_feature(Feature::BodiesApart);
         self.node.config.direct_writes_obstacle.or(lacks_feature.then_some("it needs the store feature bodiesApart"))
+    }
+
+    /// What this broker can put in force of a queue's options.
+    pub(super) fn option_support(&self) -> Broker {
+        Broker {
+            has_job_options: self.node.config.has_job_options,
+            encrypts: self.node.config.has_encryption_key && self.has_feature(Feature::Encryption),
+            direct_writes_obstacle: self.direct_writes_obstacle(),
+        }
     }
 
     /// Creates a queue, or finds that the patch would not change it. `None` if it would.
@@ -399,12 +406,7 @@ fn set_switch(patch: &mut OptionsPatch, switch: Switch, given: Given<bool>) {
 impl ConfigurePlan {
     /// The response, which names the options that were asked for in vain.
     pub(super) fn reply(&self, row: &QueueRow) -> Reply {
-        let broker = Broker {
-            has_job_options: self.has_job_options,
-            encrypts: self.has_key && self.has_feature,
-            direct_writes_obstacle: self.direct_writes_obstacle,
-        };
-        let header_lines = ignored_line(ineffective_options(&self.asked, &row.options, broker)).into();
+        let header_lines = ignored_line(ineffective_options(&self.asked, &row.options, self.broker)).into();
         Reply { header_lines, ..Reply::object(200, |body| self.append(body, row)) }
     }
 
@@ -416,7 +418,7 @@ impl ConfigurePlan {
             let queue = &*row.name;
             tracing::warn!(queue, "encryptionEnabled is stored and shown, but payloads are not encrypted: {reason}");
         }
-        if let Some(reason) = row.options.why_not_direct(self.direct_writes_obstacle) {
+        if let Some(reason) = row.options.why_not_direct(self.broker.direct_writes_obstacle) {
             tracing::warn!(queue = &*row.name, "directWrites is stored and shown, but ignored: {reason}");
         }
         if row.options.is_retention_overruled() {
@@ -429,6 +431,7 @@ impl ConfigurePlan {
             return member(body, "options").json(&options);
         }
         member(body, "options").object(|body| append_options(body, row));
+        append_effects(body, &row.options, self.broker);
         if row.options.encryption_enabled {
             member(body, "encryptionActive").boolean(self.has_key && self.has_feature);
         }

@@ -1,7 +1,14 @@
-//! Finds the options of a call to `configure` that are accepted and have no effect, for `x-queen-ignored`.
+//! Finds the options that are accepted and have no effect: those of a call to `configure`, for `x-queen-ignored`, and those
+//! that a queue shows.
 
 use queen_kafka::config;
-use queen_model::options::{CLEANUP_POLICY, Change, DIRECT_WRITES, Indexing, OptionsPatch, QueueOptions};
+use queen_model::{
+    delay::BackoffPatch,
+    options::{
+        CLEANUP_POLICY, Change, DIRECT_WRITES, Indexing, OptionsPatch, QueueOptions, RETENTION_BYTES, TopicPatch,
+    },
+};
+use queen_wire::json::write::member;
 
 /// What options depend on, beside each other.
 #[derive(Clone, Copy)]
@@ -21,6 +28,97 @@ const NO_EFFECT: &str = "it has no effect";
 
 /// A note for each such option. `now` are the queue's options after the call.
 pub(super) fn ineffective_options(asked: &OptionsPatch, now: &QueueOptions, broker: Broker) -> Vec<String> {
+    let all = reasons(asked, now, broker).into_iter().chain(idle_configs(asked).map(|name| (name, NO_EFFECT)));
+    all.map(|(name, why)| format!("{name} ({why})")).collect()
+}
+
+/// Appends `ineffectiveOptions` and `defaultOptions`, which tell what of a queue's `options` is in force.
+pub(super) fn append_effects(body: &mut Vec<u8>, options: &QueueOptions, broker: Broker) {
+    let stored = as_patch(options);
+    let mut found = reasons(&stored, options, broker);
+    let unasked = [
+        (
+            "retryDelay",
+            options.fixed_delay_ms() == 0 && options.retry_delay_ms != 0,
+            "it has no effect until it is set",
+        ),
+        ("retentionSinkHold", !options.retention_sink_hold, NO_EFFECT),
+        ("retentionSinkHoldMaxSeconds", options.retention_sink_hold_max_s == 0, NO_EFFECT),
+    ];
+    found.extend(unasked.into_iter().filter(|(_, applies, _)| *applies).map(|(name, _, why)| (name, why)));
+    let dormant = options.dormant_retention_bytes().filter(|&bytes| bytes > 0);
+    let dormant = dormant.map(|_| (RETENTION_BYTES, "an older broker has stored it; set it again"));
+    member(body, "ineffectiveOptions").object(|body| {
+        found.iter().for_each(|(name, why)| member(body, name).text(why));
+        for (name, why) in idle_configs(&stored).map(|name| (name, NO_EFFECT)).chain(dormant) {
+            member(body, &format!("kafkaConfigs.{name}")).text(why);
+        }
+    });
+    member(body, "defaultOptions").object(|body| append_defaults(body, options));
+}
+
+/// Appends the options that `options` leaves out until they are set.
+fn append_defaults(body: &mut Vec<u8>, options: &QueueOptions) {
+    if !options.leases_messages() {
+        member(body, "leaseMode").plain("partition");
+    }
+    for (name, is_on) in [("writeCaching", options.write_caching()), ("directWrites", options.asks_for_direct_writes())]
+    {
+        if !is_on {
+            member(body, name).boolean(false);
+        }
+    }
+    let backoff = &options.backoff;
+    let numbers = [
+        ("deliveryLimit", options.delivery_limit <= 0, 0),
+        ("retentionBytes", options.retention_bytes <= 0, 0),
+        ("backoffMs", backoff.first_ms.is_none(), 0),
+        ("backoffFactor", backoff.is_on() && backoff.factor.is_none(), backoff.growth_factor()),
+        ("backoffMaxMs", backoff.is_on() && backoff.max_ms.is_none(), backoff.ceiling_ms()),
+        ("backoffJitterPercent", backoff.is_on() && backoff.jitter_percent.is_none(), 0),
+    ];
+    for (name, _, value) in numbers.into_iter().filter(|(_, is_unset, _)| *is_unset) {
+        member(body, name).number(value.into());
+    }
+}
+
+/// A call that sets those of a queue's options which may have no effect.
+fn as_patch(options: &QueueOptions) -> OptionsPatch {
+    let if_set = |value: Option<u32>| value.map_or(Change::Keep, |value| Change::Set(value.into()));
+    let if_on = |is_on| if is_on { Change::Set(true) } else { Change::Keep };
+    let (backoff, topic) = (&options.backoff, &options.topic);
+    OptionsPatch {
+        ttl_s: Change::Set(options.ttl_s),
+        retry_delay_ms: Change::Set(options.fixed_delay_ms().cast_signed()),
+        max_size: Change::Set(options.max_size),
+        priority: Change::Set(options.priority),
+        backoff: BackoffPatch {
+            first_ms: Change::Keep,
+            factor: if_set(backoff.factor),
+            max_ms: if_set(backoff.max_ms),
+            jitter_percent: if_set(backoff.jitter_percent),
+        },
+        retention_sink_hold: Change::Set(options.retention_sink_hold),
+        retention_sink_hold_max_s: Change::Set(options.retention_sink_hold_max_s),
+        retention_s: Change::Set(options.retention_s),
+        completed_retention_s: Change::Set(options.completed_retention_s),
+        max_wait_s: Change::Set(options.max_wait_s),
+        retention_bytes: Change::Set(options.retention_bytes),
+        dead_letter_queue: Change::Set(options.dead_letter_queue),
+        dlq_after_max_retries: Change::Set(options.dlq_after_max_retries),
+        encryption_enabled: if_on(options.encryption_enabled),
+        topic: TopicPatch {
+            partitions: topic.partitions,
+            hashes_names: if_on(topic.hashes_names),
+            configs: topic.configs.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect(),
+            ..TopicPatch::default()
+        },
+        ..OptionsPatch::default()
+    }
+}
+
+/// The options of a call that have no effect, each with the reason.
+fn reasons(asked: &OptionsPatch, now: &QueueOptions, broker: Broker) -> Vec<(&'static str, &'static str)> {
     let is_set = |change| matches!(change, Change::Set(_));
     let is_on = |change| matches!(change, Change::Set(value) if value != 0);
     let (lacks_switch, has_backoff, keeps_all) =
@@ -82,7 +180,11 @@ pub(super) fn ineffective_options(asked: &OptionsPatch, now: &QueueOptions, brok
     if topic.configs.iter().any(|(name, _)| name == DIRECT_WRITES || name == CLEANUP_POLICY) {
         found.extend(now.why_not_direct(broker.direct_writes_obstacle).map(|why| ("directWrites", why)));
     }
-    let configs = topic.configs.iter().filter(|(name, value)| value.is_some() && config::is_only_kept(name));
-    let all = found.into_iter().chain(configs.map(|(name, _)| (&**name, NO_EFFECT)));
-    all.map(|(name, why)| format!("{name} ({why})")).collect()
+    found
+}
+
+/// The topic configs of a call that are only stored.
+fn idle_configs(asked: &OptionsPatch) -> impl Iterator<Item = &str> {
+    let configs = asked.topic.configs.iter().filter(|(name, value)| value.is_some() && config::is_only_kept(name));
+    configs.map(|(name, _)| &**name)
 }

@@ -18,6 +18,7 @@ use queen_wire::{
 
 use super::{
     configure::{append_options, append_topic_options},
+    ineffective::{Broker, append_effects},
     letters::parse_cursor,
 };
 use crate::http::handler::{ApiError, Call, Code, Edge, HandlerResult, Reply, Route, append_array};
@@ -101,24 +102,26 @@ impl Edge {
                 append_topic_options(body, &row.options.topic, shows_options);
                 if shows_options {
                     member(body, "options").object(|body| append_options(body, &row));
+                    append_effects(body, &row.options, edge.option_support());
                 }
             }))
         }))
     }
 
-    /// Serves a call with what `append` makes of the queue in its path, and of that queue's partitions. It is told whether
-    /// to show the options.
+    /// Serves a call with what `append` makes of the queue in its path, and of that queue's partitions. It is told what
+    /// this broker supports if it is to show the options.
     pub(super) fn serve_queue(
         self: &Rc<Self>,
         call: &Call<'_>,
-        append: fn(&mut Vec<u8>, &QueueStats, &[PartitionStats], bool),
+        append: fn(&mut Vec<u8>, &QueueStats, &[PartitionStats], Option<Broker>),
     ) -> HandlerResult {
         let max_bytes = self.node.config.list_bytes_max();
         let read = GetQueue { tenant: call.tenant, queue: call.durable_queue(Operation::Describe)?, max_bytes };
         let shows_options = call.guard.allows(Operation::DescribeConfigs, Resource::Topic(&read.queue));
+        let broker = shows_options.then(|| self.option_support());
         let free = |found: Option<(_, Vec<_>)>| coop::drop_all(found.into_iter().flat_map(|(_, rows)| rows));
         self.serve_list(call, read, free, move |found, frame, out| match found {
-            Some((queue, partitions)) => out.object(frame, 200, |body| append(body, queue, partitions, shows_options)),
+            Some((queue, partitions)) => out.object(frame, 200, |body| append(body, queue, partitions, broker)),
             None => out.reply(frame, &queue_not_found().into()),
         })
     }
@@ -206,13 +209,14 @@ fn append_queues(body: &mut Vec<u8>, queues: &[QueueStats], cached: bool, cleara
     }
 }
 
-fn append_queue(body: &mut Vec<u8>, queue: &QueueStats, partitions: &[PartitionStats], shows_options: bool) {
+fn append_queue(body: &mut Vec<u8>, queue: &QueueStats, partitions: &[PartitionStats], broker: Option<Broker>) {
     append_identity(body, &queue.row);
-    append_topic_options(body, &queue.row.options.topic, shows_options);
+    append_topic_options(body, &queue.row.options.topic, broker.is_some());
     member(body, "retainedBytes").number(queue.retained_bytes);
     append_segments(body, queue);
-    if shows_options {
+    if let Some(broker) = broker {
         member(body, "options").object(|body| append_options(body, &queue.row));
+        append_effects(body, &queue.row.options, broker);
     }
     append_counts(body, "totals", queue.counts);
     append_array(body, "partitions", partitions, append_partition);

@@ -15,6 +15,7 @@ use queen_model::{
 use queen_wire::{json::write::member, target::Query};
 
 use super::{
+    ineffective::Broker,
     paging,
     resources::{append_counts, append_identity, append_more, append_partition, completed},
 };
@@ -147,11 +148,11 @@ fn append_summary(body: &mut Vec<u8>, queue: &QueueSummary) {
     append_counts(body, "messages", queue.counts);
 }
 
-fn append_queue(body: &mut Vec<u8>, queue: &QueueStats, partitions: &[PartitionStats], shows_options: bool) {
+fn append_queue(body: &mut Vec<u8>, queue: &QueueStats, partitions: &[PartitionStats], broker: Option<Broker>) {
     let options = &queue.row.options;
     member(body, "queue").object(|body| {
         append_identity(body, &queue.row);
-        if !shows_options {
+        if broker.is_none() {
             return;
         }
         member(body, "priority").signed(options.priority);

@@ -30,14 +30,14 @@ impl Page {
     }
 
     /// The samples of one histogram in a family.
-    pub(super) fn histogram(&mut self, name: &str, label: (&str, &dyn Display), times: &TimeHistogram) {
+    pub(super) fn histogram(&mut self, name: &str, labels: &[(&str, &dyn Display)], times: &TimeHistogram) {
         let bucket = format!("{name}_bucket");
         for (bound_us, count) in TIME_BOUNDS_US.into_iter().zip(times.at_most()) {
-            self.sample(&bucket, &[label, ("le", &(bound_us as f64 / 1e6))], count);
+            self.sample(&bucket, &[labels, &[("le", &(bound_us as f64 / 1e6))]].concat(), count);
         }
-        self.sample(&bucket, &[label, ("le", &"+Inf")], times.count());
-        self.sample(&format!("{name}_sum"), &[label], times.sum_us() as f64 / 1e6);
-        self.sample(&format!("{name}_count"), &[label], times.count());
+        self.sample(&bucket, &[labels, &[("le", &"+Inf")]].concat(), times.count());
+        self.sample(&format!("{name}_sum"), labels, times.sum_us() as f64 / 1e6);
+        self.sample(&format!("{name}_count"), labels, times.count());
     }
 
     /// A family with one sample and no labels.

@@ -121,6 +121,11 @@ fn traffic(page: &mut Page, named: &[(Labels, &Reading)]) {
          partition, usually at the next pop.";
     page.family(name, "counter", help);
     named.iter().for_each(|(labels, of)| labels.sample(page, name, None, of.traffic.expired_leases));
+    let name = "queen_queue_refused_pushes_total";
+    let help = "Pushes and transactions that the queue had no room for. A Kafka producer is delayed instead, and counts each \
+         time that it finds the queue full.";
+    page.family(name, "counter", help);
+    named.iter().for_each(|(labels, of)| labels.sample(page, name, None, of.traffic.refused_pushes));
     let help = "As queen_delivery_seconds, for one queue and without its delayedProcessing.";
     page.family("queen_queue_delivery_seconds", "histogram", help);
     let bounds: Vec<_> = BOUNDS_US.iter().map(|&us| (us as f64 / 1e6).to_string()).chain(["+Inf".to_owned()]).collect();

@@ -38,6 +38,7 @@ pub(super) fn render(
     process_families(&mut page, node, shards);
     edge_families(&mut page, node, shards);
     durable_families(&mut page, node, shards);
+    store_times(&mut page, store);
     parts.write_families(&mut page);
     queues::delivery_times(&mut page, shards, store);
     queues::backlogs(&mut page, node, &store.backlogs);
@@ -152,6 +153,18 @@ fn edge_families(page: &mut Page, node: &Node, shards: &[Observation]) {
         let name = "queen_signing_key_fetches_total";
         page.single(name, "Finished fetches of signing keys, failed ones included.", keys.fetches_done());
     }
+}
+
+fn store_times(page: &mut Page, store: &StoreObservation) {
+    let name = "queen_store_commit_seconds";
+    let help = "Time that the database took for a commit, failed ones included. A direct write includes its upload.";
+    page.family(name, "histogram", help);
+    page.histogram(name, &[], &store.commits);
+    let name = "queen_store_read_seconds";
+    let help = "Time that the database took for a read of messages, cursors, keys or changes, without lists and counts \
+         for operators. A read of tiered messages includes the bucket.";
+    page.family(name, "histogram", help);
+    page.histogram(name, &[], &store.reads);
 }
 
 fn disk_families(page: &mut Page, node: &Node) {
@@ -370,7 +383,7 @@ fn kafka_request_durations(page: &mut Page, shards: &[Observation]) {
         let mut times = TimeHistogram::default();
         shards.iter().filter_map(|shard| shard.kafka.request_times.of(api)).for_each(|of_shard| times.add(of_shard));
         if times.count() > 0 {
-            page.histogram(name, ("api", &api.name()), &times);
+            page.histogram(name, &[("api", &api.name())], &times);
         }
     }
 }

@@ -33,7 +33,7 @@ pub(super) fn delivery_times(page: &mut Page, shards: &[Observation], store: &St
     let mut ephemeral = TimeHistogram::default();
     shards.iter().for_each(|shard| ephemeral.add(&shard.delivered));
     for (kind, times) in [("durable", &store.delivered), ("ephemeral", &ephemeral)] {
-        page.histogram(name, ("kind", &kind), times);
+        page.histogram(name, &[("kind", &kind)], times);
     }
 }
 

@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use queen_contracts::observation::{Latencies, StoreOverview};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{ShardGauges, history::History};
+use super::{
+    ShardGauges,
+    history::{DETAILS, History},
+};
 
 /// A histogram whose JSON is its [`runs`].
 #[derive(Clone, Debug, Default)]
@@ -51,9 +54,12 @@ pub(crate) struct Refused {
 pub(crate) struct Figures {
     pub(crate) pushed: u64,
     pub(crate) popped: u64,
-    /// These two are of the last minute.
+    /// These three are of the last minute.
     pub(crate) requests: Histogram,
     pub(crate) deliveries: Histogram,
+    /// In the order of [`DETAILS`]. An older broker does not send them.
+    #[serde(default)]
+    pub(crate) details: [Histogram; DETAILS.len()],
     /// By protocol and code.
     pub(crate) refusals: BTreeMap<String, BTreeMap<String, Refused>>,
     pub(crate) ephemeral_queues: u64,
@@ -77,6 +83,7 @@ impl Figures {
             popped: sum(|shard| shard.popped) + store.map_or(0, |store| store.popped),
             requests: Histogram(window.requests),
             deliveries: Histogram(window.deliveries),
+            details: window.details.map(Histogram),
             refusals: BTreeMap::new(),
             ephemeral_queues: sum(|shard| shard.queues),
             durable_queues: store.and_then(|store| store.queues),
@@ -99,6 +106,7 @@ impl Figures {
     pub(super) fn add_traffic(&mut self, other: &Self) {
         self.requests.0.add(&other.requests.0);
         self.deliveries.0.add(&other.deliveries.0);
+        self.details.iter_mut().zip(&other.details).for_each(|(times, other)| times.0.add(&other.0));
         self.ephemeral_queues += other.ephemeral_queues;
         other.refusal_rows().for_each(|(protocol, code, refused)| self.add_refused(protocol, code, refused));
     }

@@ -1,7 +1,7 @@
 //! What a node has done in each second of the last ten minutes.
 //!
 //! The histograms of all shards are added up before percentiles are taken. They are kept for a minute, which takes some
-//! 300 KB under load and 1 MB at most. Older seconds keep their percentiles, and their histograms as JSON for the
+//! 1 MB under load and 4 MB at most. Older seconds keep their percentiles, and their histograms as JSON for the
 //! cluster's history: a few bytes for each bucket that is not empty. An idle second takes nothing.
 
 use std::{
@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use queen_contracts::observation::Latencies;
+use queen_contracts::observation::{Latencies, StoreLatencies};
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
@@ -27,6 +27,21 @@ const GRACE: Duration = Duration::from_millis(200);
 
 /// The percentiles that are shown, with their names.
 pub(crate) const PERCENTILES: [(&str, u64); 3] = [("p50Us", 500), ("p99Us", 990), ("p999Us", 999)];
+
+/// Further times: those of each kind of queue, and the database's. Brokers exchange them in this order.
+#[derive(Clone, Copy)]
+pub(crate) enum Detail {
+    DurableRequests,
+    EphemeralRequests,
+    DurableDeliveries,
+    EphemeralDeliveries,
+    StoreCommits,
+    StoreReads,
+}
+
+/// The name of each [`Detail`].
+pub(crate) const DETAILS: [&str; 6] =
+    ["durableRequests", "ephemeralRequests", "durableDeliveries", "ephemeralDeliveries", "storeCommits", "storeReads"];
 
 /// How a client talks to the broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,12 +72,27 @@ pub(crate) struct Activity {
     /// The response times of requests that did not wait by their own wish.
     pub(crate) requests: Latencies,
     pub(crate) deliveries: Latencies,
+    /// In the order of [`DETAILS`].
+    pub(crate) details: [Latencies; DETAILS.len()],
     /// All requests, in the order of [`Protocol::ALL`].
     pub(crate) by_protocol: [u64; 3],
     pub(crate) refusals: Refusals,
 }
 
 impl Activity {
+    /// That of the store role.
+    pub(crate) fn of_store(times: &StoreLatencies) -> Self {
+        let mut activity = Self { deliveries: times.deliveries.clone(), ..Self::default() };
+        activity.add_detail(Detail::DurableDeliveries, &times.deliveries);
+        activity.add_detail(Detail::StoreCommits, &times.commits);
+        activity.add_detail(Detail::StoreReads, &times.reads);
+        activity
+    }
+
+    pub(crate) fn add_detail(&mut self, detail: Detail, times: &Latencies) {
+        self.details[detail as usize].add(times);
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         *self == Self::default()
     }
@@ -81,6 +111,7 @@ impl Activity {
         Self {
             requests: self.requests.since(&earlier.requests),
             deliveries: self.deliveries.since(&earlier.deliveries),
+            details: std::array::from_fn(|index| self.details[index].since(&earlier.details[index])),
             by_protocol: std::array::from_fn(|index| self.by_protocol[index] - earlier.by_protocol[index]),
             refusals: refusals.filter(|(_, count)| *count > 0).collect(),
         }
@@ -89,6 +120,7 @@ impl Activity {
     fn add(&mut self, other: &Self) {
         self.requests.add(&other.requests);
         self.deliveries.add(&other.deliveries);
+        self.details.iter_mut().zip(&other.details).for_each(|(times, other)| times.add(other));
         self.by_protocol.iter_mut().zip(other.by_protocol).for_each(|(count, other)| *count += other);
         add_refusals(&mut self.refusals, &other.refusals);
     }
@@ -124,13 +156,15 @@ pub(crate) struct Point {
     pub(crate) second: u64,
     pub(crate) requests: Summary,
     pub(crate) deliveries: Summary,
+    pub(crate) details: [Summary; DETAILS.len()],
     pub(crate) by_protocol: [u64; 3],
 }
 
 impl Point {
     pub(super) fn of(second: u64, activity: &Activity) -> Self {
         let (requests, deliveries) = (Summary::of(&activity.requests), Summary::of(&activity.deliveries));
-        Self { second, requests, deliveries, by_protocol: activity.by_protocol }
+        let details = activity.details.each_ref().map(Summary::of);
+        Self { second, requests, deliveries, details, by_protocol: activity.by_protocol }
     }
 }
 
@@ -142,24 +176,29 @@ pub(crate) struct PackedSecond {
     by_protocol: [u64; 3],
     /// The [`Histogram`]s of requests and deliveries. Their JSON is smaller than they are.
     times: Box<RawValue>,
+    /// Those of the [`DETAILS`]. An older broker does not send them.
+    details: Option<Box<RawValue>>,
 }
 
 impl PackedSecond {
     pub(super) fn of(second: u64, activity: &Activity) -> Self {
         let times = to_raw_value(&[runs(&activity.requests), runs(&activity.deliveries)]);
-        Self { second, by_protocol: activity.by_protocol, times: times.expect("numbers are valid JSON") }
+        let details = to_raw_value(&activity.details.each_ref().map(runs)).ok();
+        Self { second, by_protocol: activity.by_protocol, times: times.expect("numbers are valid JSON"), details }
     }
 
     pub(crate) fn histogram_bytes(&self) -> usize {
-        self.times.get().len()
+        self.times.get().len() + self.details.as_ref().map_or(0, |details| details.get().len())
     }
 
     pub(super) fn add_to(&self, sum: &mut Activity) {
-        let json = self.times.get();
         // Parsing numbers is much slower than copying them.
-        queen_coop::spend_bytes(queen_coop::UNIT_BYTES + 16 * json.len());
-        let (Histogram(requests), Histogram(deliveries)) = serde_json::from_str(json).unwrap_or_default();
-        sum.add(&Activity { requests, deliveries, by_protocol: self.by_protocol, refusals: Refusals::new() });
+        queen_coop::spend_bytes(queen_coop::UNIT_BYTES + 16 * self.histogram_bytes());
+        let (Histogram(requests), Histogram(deliveries)) = serde_json::from_str(self.times.get()).unwrap_or_default();
+        let details: Option<[Histogram; DETAILS.len()]> =
+            self.details.as_ref().and_then(|json| serde_json::from_str(json.get()).ok());
+        let details = details.unwrap_or_default().map(|Histogram(times)| times);
+        sum.add(&Activity { requests, deliveries, details, by_protocol: self.by_protocol, refusals: Refusals::new() });
     }
 }
 

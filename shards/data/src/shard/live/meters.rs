@@ -30,7 +30,7 @@ pub(crate) type QueueReading = (QueueKind, Box<Reading>);
 
 /// What is measured of a node's queues.
 pub(crate) struct NodeMeters {
-    /// First the queues with a target, from the worst, and then the others, from the busiest.
+    /// First the queues with a target, from the worst, then those that have refused pushes, and then the others, from the busiest.
     pub(crate) readings: Vec<QueueReading>,
     pub(crate) durable_sizes: Arc<QueueSizes>,
 }
@@ -90,7 +90,8 @@ fn ranked(pages: Vec<(QueueKind, Vec<Reading>)>) -> Vec<QueueReading> {
     for (name, (_, reading)) in sums {
         coop::spend(1);
         let (kind, urgency) = (name.1, reading.sla.map(|sla| sla.urgency()));
-        ranks.insert((Reverse((urgency, reading.traffic.pushed.messages)), name), (kind, reading));
+        let has_refused = reading.traffic.refused_pushes > 0;
+        ranks.insert((Reverse((urgency, has_refused, reading.traffic.pushed.messages)), name), (kind, reading));
     }
     ranks.into_values().inspect(|_| coop::spend(1)).collect()
 }

@@ -11,6 +11,7 @@ pub(crate) mod history;
 pub(crate) mod load;
 pub(crate) mod meters;
 mod queues;
+pub(crate) mod refusing;
 mod slas;
 pub(crate) mod slow;
 
@@ -22,10 +23,7 @@ use std::{
 };
 
 use futures_channel::oneshot::{self, Receiver, Sender};
-use queen_contracts::{
-    observation::{Latencies, StoreOverview},
-    ranking::Ranking,
-};
+use queen_contracts::{observation::StoreOverview, ranking::Ranking};
 
 use self::{
     cluster::ClusterHistory,
@@ -33,6 +31,7 @@ use self::{
     history::{Activity, History, PackedSecond, Point},
     meters::QueueReading,
     queues::EphemeralLeaders,
+    refusing::RefusingQueue,
 };
 
 /// A request between shards about the live report.
@@ -107,6 +106,7 @@ pub(crate) struct Snapshot {
     pub(crate) seconds: VecDeque<Arc<PackedSecond>>,
     pub(crate) figures: Figures,
     pub(crate) ranking: Ranking,
+    pub(crate) refusing: Vec<RefusingQueue>,
     pub(crate) figures_json: Vec<u8>,
     /// The spool, timers and the other parts that a cluster does not add up.
     pub(crate) parts_json: Vec<u8>,
@@ -163,8 +163,9 @@ pub(crate) struct Collector {
     pub(crate) shards: Vec<Source<(ShardGauges, Ranking)>>,
     pub(crate) store: Source<StoreOverview>,
     pub(crate) store_figures: Source<queen_contracts::observation::StoreFigures>,
-    /// The store role's deliveries that are in the history.
-    pub(crate) store_deliveries: Source<Latencies>,
+    /// The store role's times that are in the history.
+    pub(crate) store_times: Source<Activity>,
+    pub(crate) refusing: Source<Vec<RefusingQueue>>,
     pub(crate) slas: Source<(Arc<Vec<QueueReading>>, Arc<queen_sla::cluster::Share>)>,
 }
 

@@ -90,6 +90,15 @@ impl Engine {
         }
     }
 
+    /// Counts a push that was refused.
+    #[cold]
+    pub(super) fn meter_refusal(&mut self, queue: u32) {
+        if self.queues[queue].meter.is_some() || self.metered.slots.len() < self.metered.limit {
+            let now_us = self.now_us;
+            self.add_meter(queue).refused(now_us);
+        }
+    }
+
     /// Counts the messages that a pop has just taken.
     pub(super) fn meter_delivery(&mut self, queue: u32) {
         let Some(meter) = &mut self.queues[queue].meter else { return };
@@ -119,11 +128,13 @@ impl Engine {
             }
             let queue = &self.queues[slot];
             let meter = queue.meter.as_ref().expect("a listed queue has a meter");
-            if coop::is_spent() || meter.target().is_some_and(|target| !self.count_overdue(queue, target, scan)) {
+            let is_selected = meter.is_in(selection, self.now_us);
+            let target = meter.target().filter(|_| is_selected);
+            if coop::is_spent() || target.is_some_and(|target| !self.count_overdue(queue, target, scan)) {
                 return false;
             }
             coop::spend(1);
-            if meter.is_in(selection) {
+            if is_selected {
                 let (tenant, (messages, bytes)) = (self.tenants.id(queue.tenant), queue.load());
                 let reading = meter.read(tenant, queue.name().into(), Some(scan.overdue), self.now_us);
                 readings.push(Reading { size: Some(Size { bytes, messages }), ..reading });

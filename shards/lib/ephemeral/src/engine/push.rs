@@ -110,6 +110,9 @@ impl Engine {
                 if !matches!(source, Source::Overdue(_)) && self.expects_room(queue) {
                     return Err(PushError::PopsUnderWay);
                 }
+                if plan.is_err() {
+                    self.meter_refusal(queue);
+                }
             }
             break (found, place, plan?);
         };

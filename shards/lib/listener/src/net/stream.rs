@@ -429,7 +429,7 @@ impl Read for PolledSocket<'_, '_, '_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let n = or_would_block(self.tcp.poll_read(self.cx, buffer))?;
         if !*self.checked && n > 0 {
-            if buffer[0] != HANDSHAKE && buffer[0].is_ascii_alphabetic() {
+            if buffer[0] != HANDSHAKE && (buffer[0].is_ascii_alphabetic() || buffer[0] == b'\r') {
                 reject_plaintext(self.tcp, self.plain_response);
                 return Err(ErrorKind::InvalidData.into());
             }

@@ -88,7 +88,7 @@ impl<T: Copy> Log<T> {
             }
             match verdict {
                 Verdict::Fits => admitted.push((self.cache[queue].row.id, messages)),
-                Verdict::Full(failure) => return Some(failure.into()),
+                Verdict::Full(failure) => return Some(self.refuse_as_full(queue, failure)),
                 Verdict::Unknown => return Some(self.await_count(key, queue)),
             }
         }
@@ -132,7 +132,7 @@ impl<T: Copy> Log<T> {
         let exempt = if arrival.is_transactional { self.bounds.unstable(self.cache[queue].row.id) } else { 0 };
         match self.judge_room_without(key, queue, arrival.messages, exempt) {
             Verdict::Fits => StepResult::Answer(Answer::Room),
-            Verdict::Full(failure) => failure.into(),
+            Verdict::Full(failure) => self.refuse_as_full(queue, failure),
             Verdict::Unknown => self.await_count(key, queue),
         }
     }
@@ -167,6 +167,11 @@ impl<T: Copy> Log<T> {
         } else {
             Verdict::Unknown
         }
+    }
+
+    pub(crate) fn refuse_as_full(&mut self, queue: QueueSlot, failure: Failure) -> StepResult {
+        self.reports.meters().refused(&self.cache[queue].row, self.mono_us);
+        failure.into()
     }
 
     pub(crate) fn await_count(&mut self, key: OpKey, queue: QueueSlot) -> StepResult {

@@ -118,6 +118,7 @@ impl<T: Copy> Log<T> {
         queen_coop::sort(&mut partitions, Ord::cmp);
         group.changed_by = self.jobs.last();
         group.scan = None;
+        self.listings.forget(&self.cache[group.queue].row, Some(&group.name));
         group.is_noted = false;
         let mut waiting = Vec::new();
         for partition in partitions {

@@ -107,6 +107,8 @@ impl<T: Copy> Log<T> {
         self.mono_us = mono_us;
         self.timers.look_by(mono_us);
         self.retry_late_acks();
+        // A change of a queue that has failed may have been stored all the same.
+        self.listings.forget_all();
         for key in self.waitlists.take_awaiting_store() {
             self.ops.make_ready(key);
         }

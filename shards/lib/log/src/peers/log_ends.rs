@@ -28,7 +28,7 @@ impl DeferredEnds {
     }
 
     /// The partitions of a queue that have one.
-    fn of_queue(&self, queue: QueueSlot) -> impl Iterator<Item = PartitionSlot> {
+    pub(crate) fn of_queue(&self, queue: QueueSlot) -> impl Iterator<Item = PartitionSlot> {
         self.ends.range((queue, 0.into())..=(queue, usize::MAX.into())).map(|((_, partition), _)| *partition)
     }
 

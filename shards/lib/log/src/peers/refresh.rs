@@ -143,9 +143,13 @@ impl<T: Copy> Log<T> {
             // Deletions since then are no longer reported, so every row has to be read again before it is used.
             self.cache.mark_all_stale();
             self.forget_topics();
+            self.listings.forget_all();
         }
         let most = [partitions.len(), starts.len(), queues.len(), dropped.len(), groups.len()].into_iter().max();
         self.refresh.missed_changes |= most >= Some(self.room.changes_max());
+        if most >= Some(self.room.changes_max()) {
+            self.listings.forget_all();
+        }
         self.refresh.missed_groups |= groups.len() >= self.room.changes_max();
         let has_all_groups = before_us.is_none_or(|before_us| safe_us - before_us <= GROUP_CHANGES_KEPT_US);
         self.bounds.refresh_ended(
@@ -171,6 +175,7 @@ impl<T: Copy> Log<T> {
         }
         for row in &queues {
             self.reports.add_found(row);
+            self.listings.note_row(self.cache.queue_by_id(row.id).map(|key| &self.cache[key].row), row);
             if let Some(key) = self.cache.queue_by_id(row.id) {
                 self.row_reported(key, row);
             } else if let Some(old) = self.cache.queue(row.tenant, &row.name) {

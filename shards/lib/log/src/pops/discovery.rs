@@ -6,6 +6,9 @@
 //! whose groups would take more than the room has, since those of a waiting pop cannot be evicted.
 //!
 //! Within a page, a higher priority goes first. The queues of each priority take turns among themselves.
+//!
+//! If one page has all queues, later pops use its [listing](super::listings). They begin with a shortlist of the first
+//! queues that may have messages, and look at the others only if those are not enough.
 
 use std::{cmp::Reverse, collections::BTreeMap, mem, sync::Arc};
 
@@ -14,9 +17,10 @@ use queen_model::{
     id::QueueId,
     request::{Answer, PopRequest, Scope},
     row::{GroupRow, QueueRow},
-    store::Load,
+    store::{JobId, Load},
 };
 
+use super::listings::Listing;
 use crate::{
     Log, StepResult,
     meter::HashMap,
@@ -41,7 +45,7 @@ const TURNS_MAX: usize = 4096;
 const PRIORITIES_MAX: usize = 64;
 
 /// A tenant, a namespace, a task and a group.
-type Selection = (TenantId, Option<Arc<str>>, Option<Arc<str>>, Arc<str>);
+pub(super) type Selection = (TenantId, Option<Arc<str>>, Option<Arc<str>>, Arc<str>);
 
 /// Whose turn it is, for each group and what it pops.
 #[derive(Debug, Default)]
@@ -66,10 +70,48 @@ pub(crate) struct Discovery {
     page: Option<Page>,
     /// Whether it has left out pages at the beginning.
     must_wrap: bool,
+    source: Source,
+    /// Whether it has had a shortlist in vain, or has waited. One that was woken has to pass that on to all its groups.
+    needs_all: bool,
+    /// Whether any of its shortlists was cut.
+    was_cut: bool,
+}
+
+/// Where a pop has its queues from.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Source {
+    #[default]
+    Unchosen,
+    Store,
+    /// All of a listing.
+    Listing,
+    /// Those of a listing that may have messages. If it is cut, there may be more of them.
+    Shortlist {
+        is_cut: bool,
+    },
+}
+
+impl Discovery {
+    /// The state in which a pop waits.
+    pub(crate) fn waiting() -> Self {
+        Self { needs_all: true, ..Self::default() }
+    }
+
+    /// Whether the store was not asked for its queues, so that another broker may have changed them.
+    pub(crate) fn is_from_listing(&self) -> bool {
+        matches!(self.source, Source::Listing | Source::Shortlist { .. })
+    }
+
+    /// Whether it has left out queues that may have messages.
+    pub(crate) fn is_cut(&self) -> bool {
+        self.source == Source::Shortlist { is_cut: true }
+    }
 }
 
 #[derive(Clone, Debug)]
-struct Page {
+pub(super) struct Page {
+    /// The job that has read it.
+    pub(super) job: JobId,
     queues: Arc<[QueueId]>,
     /// The name at which the next one begins.
     next: Option<Arc<str>>,
@@ -102,7 +144,7 @@ impl<T: Copy> Log<T> {
     /// The queues of a pop's page, in the order of their turns. Returns `None` while they are being read.
     pub(crate) fn discover(&mut self, key: OpKey, pop: &mut PopOp) -> Option<Vec<QueueSlot>> {
         let turn = self.waitlists.turns().of(pop)?;
-        let Discovery { from, page, must_wrap } = &mut pop.discovery;
+        let Discovery { from, must_wrap, .. } = &mut pop.discovery;
         let from = Arc::clone(from.get_or_insert_with(|| {
             *must_wrap = !turn.from.is_empty();
             Arc::clone(&turn.from)
@@ -110,18 +152,95 @@ impl<T: Copy> Log<T> {
         if !from.is_empty() {
             pop.arrived_us = turn.since_us.or(pop.arrived_us);
         }
-        if let Some(Page { queues, .. }) = page {
-            let last = turn.last.clone();
+        let (last, selection) = (turn.last.clone(), selection(&pop.request)?);
+        if pop.discovery.source != Source::Store {
+            let is_allowed = |&queue: &QueueSlot| self.may_read(queue, &pop.request.clearance);
+            let listing = self.listings.get(selection.clone());
+            let listing = listing.filter(|listing| from.is_empty() && !listing.forbidden.iter().any(is_allowed));
+            pop.discovery.page = listing.as_ref().map(|listing| listing.page.clone());
+            pop.discovery.source = Source::Listing;
+            if let Some(listing) = listing.filter(|_| !pop.discovery.needs_all) {
+                let (queues, is_cut) = self.shortlist(&listing, &last, pop);
+                if !queues.is_empty() {
+                    pop.discovery.source = Source::Shortlist { is_cut };
+                    pop.discovery.was_cut |= is_cut;
+                    return Some(queues);
+                }
+                // What another broker has pushed may make a shortlist.
+                if self.refresh_once(key, &mut pop.refreshed, &[]) {
+                    return None;
+                }
+            }
+        }
+        if let Some(Page { queues, .. }) = &pop.discovery.page {
             // One that is missing was deleted or evicted.
             if let Some(queues) = queues.iter().map(|id| self.cache.queue_by_id(*id)).collect() {
                 return Some(self.in_turn(queues, &last));
             }
         }
-        let (tenant, namespace, task, group) = selection(&pop.request)?;
+        pop.discovery.source = Source::Store;
+        self.listings.watch(selection.clone(), self.jobs.last());
+        let (tenant, namespace, task, group) = selection;
         // The last row tells where the next page begins.
         let limit = self.room.queues_per_page() as u32 + 1;
         self.need(key, Load::Discover { tenant, namespace, task, group, from, limit });
         None
+    }
+
+    /// The first queues of a listing that are not idle, until enough of them have candidates to fill a pop. Also returns
+    /// whether that was before the listing's end.
+    fn shortlist(&mut self, listing: &Listing, last: &BTreeMap<i64, QueueId>, pop: &PopOp) -> (Vec<QueueSlot>, bool) {
+        let (mut queues, mut wanted) = (Vec::new(), pop.partitions_max());
+        for (priority, tier) in &listing.tiers {
+            let served = last.get(priority).and_then(|last| tier.iter().position(|(id, _)| id == last));
+            let (before, behind) = tier.split_at(served.map_or(0, |served| served + 1));
+            for &(_, slot) in behind.iter().chain(before) {
+                if wanted == 0 {
+                    return (queues, true);
+                }
+                let group = &mut self.groups[slot];
+                group.tidy();
+                let (queue, has_candidates) = (group.queue, !group.ready.is_empty() || group.has_unread());
+                let is_idle = !has_candidates
+                    && group.timed.first().is_none()
+                    && self.moving.find(&[slot]).is_none()
+                    && self.commits.shared_of(slot).is_empty()
+                    && self.deferred_ends.of_queue(queue).next().is_none();
+                if !is_idle && self.may_read(queue, &pop.request.clearance) {
+                    queues.push(queue);
+                    wanted -= usize::from(has_candidates);
+                }
+            }
+        }
+        (queues, false)
+    }
+
+    /// Repeats the step of a pop that has a shortlist, with all its queues.
+    pub(crate) fn widen(&mut self, key: OpKey, pop: &mut PopOp) -> Option<StepResult> {
+        let Source::Shortlist { .. } = pop.discovery.source else { return None };
+        // Its refresh has not read the blocking cursors of those that were cut off.
+        pop.refreshed &= !pop.discovery.was_cut;
+        pop.discovery.needs_all = true;
+        // That was no round of reading segments.
+        self.ops[key].rounds = self.ops[key].rounds.saturating_sub(1);
+        Some(self.step_pop(key, pop))
+    }
+
+    /// Makes a listing, if a pop has read all its queues in one page. It has just prepared its group on them.
+    pub(crate) fn keep_listing(&mut self, pop: &PopOp) {
+        let Discovery { from: Some(from), page: Some(page), source: Source::Store, .. } = &pop.discovery else {
+            return;
+        };
+        let Some(selection) = selection(&pop.request).filter(|_| from.is_empty() && page.next.is_none()) else {
+            return;
+        };
+        let priority = |group: GroupSlot| self.priority_of(self.groups[group].queue);
+        let with_id = |&group: &GroupSlot| (self.cache[self.groups[group].queue].row.id, group);
+        let tiers = pop.groups.chunk_by(|&one, &next| priority(one) == priority(next));
+        let tiers = tiers.map(|tier| (priority(tier[0]), tier.iter().map(with_id).collect())).collect();
+        let queues = page.queues.iter().filter_map(|&id| self.cache.queue_by_id(id));
+        let forbidden = queues.filter(|&queue| !self.may_read(queue, &pop.request.clearance)).collect();
+        self.listings.keep(selection, Listing { page: page.clone(), tiers, forbidden });
     }
 
     /// Orders queues by priority. Within each, the one behind the last that was served comes first.
@@ -152,7 +271,7 @@ impl<T: Copy> Log<T> {
     pub(crate) fn discovered(&mut self, load: &Load, mut rows: Vec<(QueueRow, Vec<GroupRow>)>, waiters: &[OpKey]) {
         let Load::Discover { group: name, limit, .. } = load else { unreachable!("asked for queues") };
         let next = (rows.len() == *limit as usize).then(|| rows.pop()).flatten().map(|(row, _)| row.name);
-        let page = Page { queues: rows.iter().map(|(row, _)| row.id).collect(), next };
+        let page = Page { job: self.jobs.current(), queues: rows.iter().map(|(row, _)| row.id).collect(), next };
         // The group may have begun at another broker, or before a restart.
         let starts = rows.iter().flat_map(|(_, groups)| groups).filter(|group| &*group.mode == "new");
         let began_us = starts.map(|group| group.from_us - 1).min().filter(|_| page.next.is_some());
@@ -217,7 +336,7 @@ impl<T: Copy> Log<T> {
         if pop.request.wait_ms == 0 || pop.first_read == FirstRead::Late || self.ops[key].due_us <= self.mono_us {
             return Some(StepResult::Answer(Answer::Popped(pop.empty())));
         }
-        (pop.discovery, pop.first_read, pop.refreshed) = (Discovery::default(), FirstRead::Done, false);
+        (pop.discovery, pop.first_read, pop.refreshed) = (Discovery::waiting(), FirstRead::Done, false);
         (self.ops[key].parked, pop.earlier) = (true, Default::default());
         self.deadlines.wake_at(self.mono_us + POLL_US, key);
         Some(StepResult::Pending)

@@ -10,6 +10,7 @@ pub(crate) mod discovery;
 pub(crate) mod first_pops;
 pub(crate) mod herd;
 pub(crate) mod leases;
+pub(crate) mod listings;
 pub(crate) mod moving;
 mod park;
 mod pop;

@@ -49,7 +49,7 @@ impl<T: Copy> Log<T> {
         if !may_park && moving.is_some_and(|cursor| self.await_moving(key, pop.arrived_us, cursor)) {
             return StepResult::Pending;
         }
-        if let Some(step) = self.discover_more(key, pop) {
+        if let Some(step) = self.widen(key, pop).or_else(|| self.discover_more(key, pop)) {
             return step;
         }
         let will_share = |(group, partition)| self.groups[group].is_shared(partition, self.cache.queue_of(partition));
@@ -85,7 +85,7 @@ impl<T: Copy> Log<T> {
         self.refresh.schedule(self.config.refresh_intervals_us, self.mono_us);
         if pop.groups.is_empty() || matches!(pop.request.scope, Scope::Discover { .. }) {
             pop.awaited_creation = true;
-            pop.discovery = Discovery::default();
+            pop.discovery = Discovery::waiting();
             self.waitlists.await_creation(key);
         }
         for &group in &pop.groups {

@@ -170,8 +170,10 @@ impl<T: Copy> Log<T> {
         {
             return StepResult::Pending;
         }
-        // So may a message with a higher priority.
-        if self.has_mixed_priorities(&pop.groups) && self.refresh_once(key, &mut pop.refreshed, &pop.groups) {
+        // So may a message with a higher priority, or a queue that a listing lacks.
+        if (self.has_mixed_priorities(&pop.groups) || pop.discovery.is_from_listing())
+            && self.refresh_once(key, &mut pop.refreshed, &pop.groups)
+        {
             return StepResult::Pending;
         }
         self.count_skipped(pop);
@@ -204,6 +206,12 @@ impl<T: Copy> Log<T> {
             }
             return StepResult::Pending;
         }
+        if pop.discovery.is_cut()
+            && (claims.is_empty() || budget.is_left())
+            && let Some(step) = self.widen(key, pop)
+        {
+            return step;
+        }
         if claims.is_empty() {
             return if budget.lacks_bucket { self.fail_for_bucket() } else { self.found_nothing(key, pop, one) };
         }
@@ -220,7 +228,7 @@ impl<T: Copy> Log<T> {
             && claims.last().is_some_and(|last| !budget.ends_with(last))
             && self.should_linger(key, pop, claims[0].group)
         {
-            return self.park(key, pop, one);
+            return self.widen(key, pop).unwrap_or_else(|| self.park(key, pop, one));
         }
         if claims.iter().any(|claim| self.await_cursor_turn(key, claim.group, claim.partition)) {
             return StepResult::Pending;

@@ -96,7 +96,10 @@ impl<T: Copy> Log<T> {
                 match (prepared, pop.groups.is_empty()) {
                     (false, _) => Targets::Pending,
                     (true, true) => Targets::Absent,
-                    (true, false) => Targets::Groups,
+                    (true, false) => {
+                        self.keep_listing(pop);
+                        Targets::Groups
+                    }
                 }
             }
         }

@@ -44,6 +44,7 @@ impl<T: Copy> Log<T> {
         // Whoever finds one by its id has to ask the store.
         partitions.iter().for_each(|&partition| self.cache[partition].stale = true);
         self.cache.release_name(queue);
+        self.listings.forget(&self.cache[queue].row, None);
         self.doomed.queues.push((queue, partitions));
         true
     }

@@ -42,6 +42,7 @@ impl<T: Copy> Log<T> {
             waiting.extend(self.groups[group].parked.drain(..));
         }
         self.cache.release_name(key);
+        self.listings.forget(&self.cache[key].row, None);
         if !busy && self.cache[key].partitions.is_empty() {
             for group in groups {
                 self.ops.wake(&Wait::Scan(group));
@@ -95,6 +96,7 @@ impl<T: Copy> Log<T> {
     /// Topics that are watched are read at once, so that their consumers hear of a loss.
     pub fn store_was_replaced(&mut self) {
         self.cache.mark_all_stale();
+        self.listings.forget_all();
         self.forget_transactions();
         self.forget_topics();
         for group in self.groups.iter().map(|(group, _)| group).collect::<Vec<_>>() {

@@ -214,6 +214,7 @@ impl<T: Copy> Log<T> {
         if self.cache.queue_by_id(row.id).is_none() {
             self.reports.add_found(row);
         }
+        self.listings.note_row(self.cache.queue_by_id(row.id).map(|key| &self.cache[key].row), row);
         let (key, displaced) = self.cache.put_queue(row);
         self.cache[key].eviction_state.note_change(self.jobs.last());
         self.recount_queue(key);

@@ -24,6 +24,7 @@ mod jobs;
 mod kafka;
 mod late_acks;
 mod letters;
+mod listings;
 mod mesh;
 mod message_leases;
 mod one_group;

@@ -57,8 +57,8 @@ pub(crate) enum Command {
 /// Thresholds need a unit, as in 500us or 20ms. Without any, they are 100ms and 1s.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Latency {
-    /// The time to answer requests, or the time from push to delivery
-    #[arg(long, value_name = "WHAT", default_value = "requests", value_parser = ["requests", "deliveries"])]
+    /// The time to answer requests or from push to delivery, of both kinds of queues or of one, or that of the database
+    #[arg(long, value_name = "WHAT", default_value = "requests", value_parser = TIMES.map(|(word, _)| word))]
     of: String,
     /// The percentile
     #[arg(short, long, value_name = "P", default_value = "99", value_parser = ["50", "99", "99.9"])]
@@ -237,6 +237,18 @@ fn health(client: &Client, members_min: Option<u64>) -> Result<Verdict> {
     Ok(Verdict { state, summary, metrics })
 }
 
+/// The values of `--of`, each with its name in the live report.
+const TIMES: [(&str, &str); 8] = [
+    ("requests", "requests"),
+    ("durable-requests", "durableRequests"),
+    ("ephemeral-requests", "ephemeralRequests"),
+    ("deliveries", "deliveries"),
+    ("durable-deliveries", "durableDeliveries"),
+    ("ephemeral-deliveries", "ephemeralDeliveries"),
+    ("commits", "storeCommits"),
+    ("reads", "storeReads"),
+];
+
 impl Latency {
     fn judge(&self, client: &Client) -> Result<Verdict> {
         let limits = match [self.warning, self.critical] {
@@ -251,10 +263,12 @@ impl Latency {
         };
         let metric = Metric::new(name, "s").limited(warning, critical)?;
         let live: Value = client.get(LIVE)?;
-        let (of, window_s) = (&self.of, cells::plain(&live["latency"]["windowSeconds"]));
-        let measured = &live["latency"][of];
+        let (of, window_s) = (self.of.replace('-', " "), cells::plain(&live["latency"]["windowSeconds"]));
+        let (_, measured) = TIMES.iter().find(|(word, _)| *word == self.of).expect("the parser allows no others");
+        let measured = &live["latency"][measured];
         let Some(count) = measured["count"].as_u64() else {
-            return Err(Error::Failed(format!("the answer of {} has no latency: check the URL", client.url())));
+            let remedy = if live["latency"].is_object() { "upgrade the broker" } else { "check the URL" };
+            return Err(Error::Failed(format!("the answer of {} has no latency of {of}: {remedy}", client.url())));
         };
         let counted = Metric::new("count", "").at(count as f64);
         let Some(us) = measured[member].as_u64() else {

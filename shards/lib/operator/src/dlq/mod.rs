@@ -265,10 +265,10 @@ fn show(context: &Context, queue: &str, id: &str) -> Result {
         ["Transaction id", &letter.transaction_id],
         ["Failed", &letter.failed_at],
         ["Retries", &letter.retries.to_string()],
-        ["Error", &letter.error],
     ] {
         table.row(row);
     }
+    table.lines("Error", &letter.error);
     if let Some(headers) = &letter.headers {
         table.row(["Headers", headers.get()]);
     }

@@ -55,12 +55,16 @@ pub(crate) fn section(rows: &Value, columns: &[(&str, &str, Cell)]) -> String {
     }
 }
 
-/// A line for each of these members that an object has: a label, a JSON pointer and a form.
+/// A line for each of these members that an object has: a label, a JSON pointer and a form. Only an error may have
+/// several lines.
 pub(crate) fn fields(object: &Value, lines: &[(&str, &str, Cell)]) -> String {
     let mut table = Table::default();
     for (label, pointer, cell) in lines {
         if let Some(value) = object.pointer(pointer).filter(|value| !value.is_null()) {
-            table.row([(*label).to_owned(), cell(value)]);
+            match *pointer {
+                "/lastError" => table.lines(label, &cell(value)),
+                _ => table.row([(*label).to_owned(), cell(value)]),
+            }
         }
     }
     table.to_string()

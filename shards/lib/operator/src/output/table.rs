@@ -33,6 +33,14 @@ impl Table {
     pub fn row(&mut self, cells: impl IntoIterator<Item = impl AsRef<str>>) {
         self.rows.push(cells.into_iter().map(|cell| safe(cell.as_ref()).into_owned()).collect());
     }
+
+    /// Adds a label and a text that may have several lines, such as a stack trace. They stay in their column, so none
+    /// can pass for another row.
+    pub fn lines(&mut self, mut label: &str, text: &str) {
+        for line in text.lines().chain(text.is_empty().then_some("")) {
+            self.row([std::mem::take(&mut label), &line.replace('\t', "    ")]);
+        }
+    }
 }
 
 impl fmt::Display for Table {

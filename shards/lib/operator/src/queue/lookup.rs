@@ -56,9 +56,21 @@ pub(crate) struct Durable {
     /// Empty without DescribeConfigs, and at an older broker.
     #[serde(default)]
     pub(crate) options: Map<String, Value>,
+    #[serde(flatten)]
+    pub(crate) effects: Effects,
     pub(crate) kafka_width: Option<u64>,
     /// It is set once Kafka's clients have used the queue.
     kafka_partitions: Option<String>,
+}
+
+/// What is in force of a durable queue's options. An older broker does not tell.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Effects {
+    /// The reason for each option that has no effect.
+    pub(crate) ineffective_options: Map<String, Value>,
+    /// The options that the broker only lists once they are set.
+    pub(crate) default_options: Map<String, Value>,
 }
 
 /// What a durable queue holds. The broker has to count all its partitions for this.

@@ -7,12 +7,12 @@ mod purge;
 mod set;
 mod values;
 
-use std::thread;
+use std::{collections::BTreeMap, thread};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-pub(crate) use self::lookup::{Contents, Durable, Ephemeral, Kind, KindArgs, Queue, Totals, missing};
+pub(crate) use self::lookup::{Contents, Durable, Effects, Ephemeral, Kind, KindArgs, Queue, Totals, missing};
 use crate::{
     Context,
     client::{Client, Request, escaped},
@@ -159,6 +159,7 @@ fn show(context: &Context, name: &str, kinds: KindArgs) -> Result {
     if options.is_empty() {
         note("the broker does not show the queue's options: they need the right DescribeConfigs");
     }
+    let effects = if let Queue::Durable(queue) = &queue { queue.effects.clone() } else { Effects::default() };
     let (mut queue, partitions) = match queue {
         Queue::Durable(queue) => describe_durable(client, name, queue)?,
         Queue::Ephemeral(queue) => describe_ephemeral(&queue, &depth?),
@@ -183,6 +184,7 @@ fn show(context: &Context, name: &str, kinds: KindArgs) -> Result {
                 ("Size", "/bytes", size),
                 ("Pushed", "/rates", activity::pushed),
                 ("Delivered", "/rates/delivered", activity::per_second),
+                ("Refused pushes", "/rates/refused", activity::per_second),
                 ("SLA", "/sla", activity::sla),
                 ("Dropped when full", "/dropped/bounds", plain),
                 ("Dropped by age", "/dropped/ttl", plain),
@@ -194,7 +196,8 @@ fn show(context: &Context, name: &str, kinds: KindArgs) -> Result {
             &[("GROUP", "/group", plain), ("LAG", "/lag", plain), ("OLDEST", "/lagSeconds", seconds)],
         );
         let gap = if partitions.is_empty() { "" } else { "\n" };
-        output::print(&format!("{summary}{missing}{}{groups}{errors}{gap}", options_table(&queue["options"])))?;
+        let options = options_table(&queue["options"], &effects);
+        output::print(&format!("{summary}{missing}{options}{groups}{errors}{gap}"))?;
     }
     let columns: [(_, _, cells::Cell); 3] =
         [("PARTITION", "/name", plain), ("MESSAGES", "/messages", plain), ("PENDING", "/pending", plain)];
@@ -220,6 +223,7 @@ fn describe_durable(client: &Client, name: &str, mut queue: Durable) -> Result<D
         "pending": totals.pending, "leased": totals.processing, "deadLetters": totals.dead_letter,
         "unfinished": totals.unfinished,
         "bytes": retained_bytes, "options": queue.options, "groups": group::list(client, None, Some(name))?,
+        "ineffectiveOptions": queue.effects.ineffective_options, "defaultOptions": queue.effects.default_options,
     });
     Ok((queue, partitions.collect()))
 }
@@ -239,15 +243,19 @@ fn describe_ephemeral(queue: &Ephemeral, depth: &Value) -> Description {
 }
 
 /// A paragraph with the options, by the names that `set` takes.
-fn options_table(options: &Value) -> String {
-    let mut table = Table::new(&["OPTION", "VALUE"]);
-    for (name, value) in options.as_object().into_iter().flatten() {
+fn options_table(options: &Value, effects: &Effects) -> String {
+    let mut values = BTreeMap::new();
+    for (name, value) in options.as_object().into_iter().flatten().chain(&effects.default_options) {
         match value.as_object() {
-            Some(members) => {
-                members.iter().for_each(|(inner, value)| table.row([format!("{name}.{inner}"), plain(value)]))
-            }
-            None => table.row([name.clone(), plain(value)]),
+            Some(members) => values.extend(members.iter().map(|(inner, value)| (format!("{name}.{inner}"), value))),
+            None => values.extend([(name.clone(), value)]),
         }
+    }
+    let reasons = &effects.ineffective_options;
+    let mut table = Table::new(&["OPTION", "VALUE", if reasons.is_empty() { "" } else { "NOT IN EFFECT" }]);
+    for (name, value) in values {
+        let reason = reasons.get(&name).map(plain).unwrap_or_default();
+        table.row([name, plain(value), reason]);
     }
     format!("\n{table}")
 }

@@ -5,7 +5,7 @@
 use serde_json::{Map, Value, json};
 
 use super::{
-    lookup::{Ephemeral, Kind, KindArgs, Queue},
+    lookup::{Effects, Ephemeral, Kind, KindArgs, Queue},
     values::{KAFKA_CONFIGS, assignment, warn_of_idle_options, warn_of_readings},
 };
 use crate::{
@@ -95,9 +95,9 @@ impl Set {
         let kind = found.as_ref().map(Queue::kind).or(self.kind.named()).unwrap_or(Kind::Durable);
         self.check_names(kind)?;
         self.resolve_partitions(found.as_ref())?;
-        let options = match found {
-            Some(Queue::Ephemeral(queue)) => self.declare(client, queue.options)?,
-            _ if kind == Kind::Ephemeral => self.declare(client, Map::new())?,
+        let (options, effects) = match found {
+            Some(Queue::Ephemeral(queue)) => (self.declare(client, queue.options)?, Effects::default()),
+            _ if kind == Kind::Ephemeral => (self.declare(client, Map::new())?, Effects::default()),
             _ if created.is_none() && self.kind.named().is_none() => self.configure(client).map_err(|error| {
                 error.and("the caller may not see the queue, so it counts as durable without --ephemeral")
             })?,
@@ -108,7 +108,7 @@ impl Set {
         context.report(&json!({ "name": self.queue, "kind": kind, "created": created, "options": options }), || {
             let verb = created.map_or("Configured", |created| if created { "Created" } else { "Changed" });
             let line = format!("{verb} the {kind} queue {:?}", self.queue);
-            format!("{}\n{}", safe(&line), super::options_table(&options))
+            format!("{}\n{}", safe(&line), super::options_table(&options, &effects))
         })
     }
 
@@ -170,7 +170,7 @@ impl Set {
     }
 
     /// Changes a durable queue, and returns its options.
-    fn configure(&self, client: &Client) -> Result<Value> {
+    fn configure(&self, client: &Client) -> Result<(Value, Effects)> {
         let body = json!({ "queue": self.queue, "options": self.over(Map::new()) });
         let answer = client.send(&Request::post("/api/v1/configure", body.to_string()))?;
         warn_of_idle_options(&self.options, &answer);
@@ -195,7 +195,7 @@ impl Set {
                 format!("the broker is of an older release, and has applied all but this: {}", unknown.join(", "));
             return Err(Error::Failed(fault));
         }
-        Ok(options.into())
+        Ok((options.into(), serde_json::from_value(configured.into()).unwrap_or_default()))
     }
 
     /// Declares an ephemeral queue, and returns the options that are in force.

@@ -26,6 +26,12 @@ pub const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 /// Empty lines tolerated before a request: old clients send one after a body.
 pub const BLANK_LINES_MAX: u8 = 8;
 
+/// The bytes of a request without the empty lines that are tolerated before it.
+pub fn without_blank_lines(input: &[u8]) -> &[u8] {
+    let pairs = input.chunks(2).take(BLANK_LINES_MAX.into());
+    &input[2 * pairs.take_while(|pair| pair == b"\r\n").count()..]
+}
+
 /// The limits of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {

@@ -191,7 +191,7 @@ impl Gate {
         let is_commit = matches!(work, Work::Commit(_) | Work::Bundles(_));
         let failovers = if is_commit { failovers } else { database.failovers() };
         if failovers == database.failovers() && !has_marks && self.held.is_empty() && !self.ledger.has_locked() {
-            return database.start(job, Job::Log(work));
+            return database.start_work(job, work);
         }
         self.decide(Held { job, work, since: Instant::now(), failovers }, &[], database);
     }
@@ -213,7 +213,7 @@ impl Gate {
                 if has_marks {
                     self.warn_without_key();
                 }
-                return database.start(commit.job, Job::Log(commit.work));
+                return database.start_work(commit.job, commit.work);
             }
             Verdict::Hold if commit.since.elapsed() < HOLD_MAX => None,
             Verdict::Hold => {

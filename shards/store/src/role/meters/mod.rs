@@ -63,7 +63,7 @@ impl Role {
     /// Answers with a page of meters.
     pub(super) fn read_meters(&mut self, ticket: Ticket, selection: Selection, from: Option<QueueName>) {
         // Another broker may have set the first target.
-        self.meters.is_wanted |= selection != Selection::WithKnownTarget;
+        self.meters.is_wanted |= matches!(selection, Selection::All | Selection::WithTarget);
         if selection == Selection::All {
             self.meters.sizes.measure_if_due(&self.database);
         }

@@ -17,7 +17,7 @@ use crate::{
     shard::{
         live::{
             LiveAsk, Sample,
-            history::{Activity, Protocol},
+            history::{Activity, Detail, Protocol},
         },
         protocol::payload_of,
     },
@@ -45,24 +45,27 @@ impl Edge {
     pub(super) fn record(self: &Rc<Self>, sample: &Sample) {
         if !sample.activity.is_empty() {
             self.live.collector.borrow_mut().history.add(sample.second, &sample.activity);
-            rt::spawn_local(Rc::clone(self).record_store_deliveries(sample.second)).detach();
+            rt::spawn_local(Rc::clone(self).record_store_times(sample.second)).detach();
         }
     }
 
-    /// Adds the deliveries of durable messages that the history lacks to a second.
-    pub(super) async fn record_store_deliveries(self: Rc<Self>, second: u64) {
-        if !self.live.collector.borrow_mut().store_deliveries.begin_asking() {
+    /// Adds the times of durable deliveries and of the database that the history lacks to a second.
+    pub(super) async fn record_store_times(self: Rc<Self>, second: u64) {
+        if !self.live.collector.borrow_mut().store_times.begin_asking() {
             return;
         }
-        let totals = payload_of!(StoreAnswer::Deliveries, self.store.ask_for_report(StoreAsk::Deliveries).await.answer);
+        let totals = payload_of!(StoreAnswer::Latencies, self.store.ask_for_report(StoreAsk::Latencies).await.answer);
+        let totals = Activity::of_store(&totals);
         let mut collector = self.live.collector.borrow_mut();
-        let recorded = collector.store_deliveries.answered(totals.clone()).unwrap_or_default();
-        collector.history.add(second, &Activity { deliveries: totals.since(&recorded), ..Activity::default() });
+        let recorded = collector.store_times.answered(totals.clone()).unwrap_or_default();
+        collector.history.add(second, &totals.since(&recorded));
     }
 
     /// What this shard has done since it started.
     pub(super) fn activity(&self) -> Activity {
-        let mut activity = Activity { deliveries: self.outlet.delivery_latencies(), ..Activity::default() };
+        let (mut activity, deliveries) = (Activity::default(), self.outlet.delivery_latencies());
+        activity.add_detail(Detail::EphemeralDeliveries, &deliveries);
+        activity.deliveries = deliveries;
         self.add_http(&mut activity);
         self.add_kafka(&mut activity);
         let traffic = self.rembus.traffic();
@@ -79,6 +82,11 @@ impl Edge {
                 activity.by_protocol[Protocol::Http as usize] += latencies.count();
                 if !route.waits_by_wish() {
                     activity.requests.add(latencies);
+                    match route.surface() {
+                        Surface::Durable => activity.add_detail(Detail::DurableRequests, latencies),
+                        Surface::Ephemeral => activity.add_detail(Detail::EphemeralRequests, latencies),
+                        Surface::Users | Surface::System | Surface::Node => {}
+                    }
                 }
             }
         });
@@ -97,6 +105,7 @@ impl Edge {
         let Some(kafka) = self.kafka.as_ref().map(|kafka| kafka.observe()) else { return };
         activity.by_protocol[Protocol::Kafka as usize] = kafka.requests.values().sum();
         activity.requests.add(kafka.request_times.without_waits());
+        activity.add_detail(Detail::DurableRequests, kafka.request_times.without_waits());
         activity.refused(Protocol::Kafka, kafka.errors);
         let of_connections =
             [("connection_limit", kafka.connections_refused), ("connection_failed", kafka.connections_failed)];

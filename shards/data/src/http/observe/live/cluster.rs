@@ -24,7 +24,10 @@ use crate::{
         members::{MemberReport, Missing, Question, append_missing},
     },
     shard::{
-        live::cluster::{ClusterHistory, ClusterSnapshot, ClusterSum, HistoryShare, Lists, LiveShare},
+        live::{
+            cluster::{ClusterHistory, ClusterSnapshot, ClusterSum, HistoryShare, Lists, LiveShare},
+            refusing,
+        },
         node::Node,
         store_health::StoreState,
     },
@@ -73,6 +76,7 @@ impl Question for ShareQuestion {
             figures: snapshot.figures.clone(),
             totals,
             lists: Lists::of(&snapshot.ranking, asked),
+            refusing: snapshot.refusing.clone(),
             history,
             slas,
         })
@@ -116,7 +120,8 @@ fn merge(
     let mut figures_json = render::figures(&figures, asked_ms.unsigned_abs());
     append_members(&mut figures_json, node, &reports);
     append_missing(&mut figures_json, &reports);
-    let (lists_json, points) = (render::lists(&ranking, node.config.tenancy_header), history.points());
+    let refusing = refusing::listed(shares.iter().flat_map(|(_, share)| share.refusing.iter().cloned()));
+    let (lists_json, points) = (render::lists(&ranking, &refusing, node.config.tenancy_header), history.points());
     let has_older_member = reports.iter().any(|of| matches!(of.report, Err(Missing::OlderRelease)));
     ClusterSnapshot {
         finished: Instant::now(),

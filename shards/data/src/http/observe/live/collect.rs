@@ -59,7 +59,8 @@ impl Edge {
         reports.push(spawn(Rc::clone(self).collect_store()));
         reports.push(spawn(Rc::clone(self).collect_store_figures()));
         reports.push(spawn(Rc::clone(self).collect_slas()));
-        reports.push(spawn(Rc::clone(self).record_store_deliveries(self.node.boot.elapsed().as_secs() + 1)));
+        reports.push(spawn(Rc::clone(self).collect_refusing()));
+        reports.push(spawn(Rc::clone(self).record_store_times(self.node.boot.elapsed().as_secs() + 1)));
         let _in_time = rt::timeout(REPORTS_TIMEOUT, join_all(reports)).await;
         self.node.live_snapshot.store(Some(Arc::new(self.snapshot(taken))));
     }
@@ -99,6 +100,13 @@ impl Edge {
         }
     }
 
+    async fn collect_refusing(self: Rc<Self>) {
+        if self.live.collector.borrow_mut().refusing.begin_asking() {
+            let queues = self.read_refusing().await;
+            self.live.collector.borrow_mut().refusing.answered(queues);
+        }
+    }
+
     fn snapshot(&self, taken: Instant) -> Snapshot {
         let (mut collector, uptime) = (self.live.collector.borrow_mut(), self.node.boot.elapsed());
         collector.history.advance(uptime);
@@ -118,10 +126,11 @@ impl Edge {
         let store_figures = collector.store_figures.latest.clone().unwrap_or_default();
         self.parts_report(store_figures, shards.iter().map(|shard| shard.locks)).append(&mut parts_json);
         let (slas, sla_share) = collector.slas.latest.clone().unzip();
+        let refusing = collector.refusing.latest.clone().unwrap_or_default();
         Snapshot {
             figures_json: render::figures(&figures, unix_ms_at(taken)),
             parts_json,
-            lists_json: render::lists(&ranking, self.node.config.tenancy_header),
+            lists_json: render::lists(&ranking, &refusing, self.node.config.tenancy_header),
             slas,
             sla_share,
             taken,
@@ -133,6 +142,7 @@ impl Edge {
             seconds: collector.history.seconds().clone(),
             figures,
             ranking,
+            refusing,
         }
     }
 }

@@ -99,9 +99,11 @@ impl Edge {
     }
 }
 
-fn append_rates(value: Value<'_>, Rates { pushed, pushed_bytes, delivered }: Rates) {
+fn append_rates(value: Value<'_>, Rates { pushed, pushed_bytes, delivered, refused }: Rates) {
     value.object(|body| {
-        for (name, rate) in [("pushed", pushed), ("pushedBytes", pushed_bytes), ("delivered", delivered)] {
+        for (name, rate) in
+            [("pushed", pushed), ("pushedBytes", pushed_bytes), ("delivered", delivered), ("refused", refused)]
+        {
             member(body, name).json(((rate * 100.0).round() / 100.0).to_string().as_bytes());
         }
     });

@@ -3,6 +3,7 @@
 use std::{cmp::Reverse, sync::Arc, time::Instant};
 
 use queen_contracts::ranking::{QueueKind, QueueLag, Ranking};
+use queen_ids::TenantId;
 use queen_listener::kafka::unix_ms;
 use queen_wire::json::write::{Value, member};
 use serde_json::value::RawValue;
@@ -20,8 +21,9 @@ use crate::{
             ShardGauges, Snapshot,
             cluster::ClusterSnapshot,
             figures::{Figures, Refused},
-            history::{HISTORY_S, PERCENTILES, Point, Protocol, Summary, WINDOW_S},
+            history::{DETAILS, HISTORY_S, PERCENTILES, Point, Protocol, Summary, WINDOW_S},
             meters::QueueReading,
+            refusing::RefusingQueue,
         },
         node::Node,
         store_health::StoreState,
@@ -92,7 +94,11 @@ fn append_named(
         super::slas::append(value, slas, query.sla_queue.as_deref(), node.config.tenancy_header);
     });
     body.reserve(lists_json.len() + 1);
-    body.extend_from_slice(if query.shows_names { lists_json } else { br#","queues":[],"groups":[]"# });
+    body.extend_from_slice(if query.shows_names {
+        lists_json
+    } else {
+        br#","queues":[],"groups":[],"refusingQueues":[]"#
+    });
 }
 
 /// Appends what is about this broker even in the cluster's answer.
@@ -157,7 +163,7 @@ fn points_since(snapshot: &Snapshot, since_ms: Option<u64>) -> Vec<Point> {
 fn append_history(body: &mut Vec<u8>, points: &[Point], origin_ms: u64) {
     member(body, "timeMs").array(points, |point, value| value.number(origin_ms + point.second * STEP_MS));
     member(body, "stepMs").number(STEP_MS);
-    let mut append_times = |name, of: fn(&Point) -> &Summary| {
+    let mut append_times = |name, of: &dyn Fn(&Point) -> Summary| {
         member(body, name).object(|body| {
             member(body, "count").array(points, |point, value| value.number(of(point).count));
             for (index, (name, _)) in PERCENTILES.into_iter().enumerate() {
@@ -166,8 +172,11 @@ fn append_history(body: &mut Vec<u8>, points: &[Point], origin_ms: u64) {
             }
         });
     };
-    append_times("requests", |point| &point.requests);
-    append_times("deliveries", |point| &point.deliveries);
+    append_times("requests", &|point| point.requests);
+    append_times("deliveries", &|point| point.deliveries);
+    for (index, name) in DETAILS.into_iter().enumerate() {
+        append_times(name, &|point| point.details[index]);
+    }
     member(body, "rates").object(|body| {
         for protocol in Protocol::ALL {
             member(body, protocol.word())
@@ -188,6 +197,9 @@ pub(super) fn figures(figures: &Figures, as_of_ms: u64) -> Vec<u8> {
         member(body, "windowSeconds").number(WINDOW_S);
         member(body, "requests").object(|body| append_summary(body, Summary::of(&figures.requests.0)));
         member(body, "deliveries").object(|body| append_summary(body, Summary::of(&figures.deliveries.0)));
+        for (name, times) in DETAILS.into_iter().zip(&figures.details) {
+            member(body, name).object(|body| append_summary(body, Summary::of(&times.0)));
+        }
     });
     member(&mut body, "queueCount").object(|body| {
         member(body, "ephemeral").number(figures.ephemeral_queues);
@@ -216,8 +228,8 @@ fn append_refusals(body: &mut Vec<u8>, figures: &Figures) {
     });
 }
 
-/// The members `queues` and `groups` of the answer.
-pub(super) fn lists(ranking: &Ranking, has_tenants: bool) -> Vec<u8> {
+/// The members `queues`, `groups` and `refusingQueues` of the answer.
+pub(super) fn lists(ranking: &Ranking, refusing: &[RefusingQueue], has_tenants: bool) -> Vec<u8> {
     let (mut body, now) = (Vec::new(), Instant::now());
     let append_common = |body: &mut Vec<u8>, queue: &QueueLag| {
         member(body, "tenant").or_null(has_tenants.then(|| queue.tenant.to_string()), Value::plain);
@@ -241,6 +253,11 @@ pub(super) fn lists(ranking: &Ranking, has_tenants: bool) -> Vec<u8> {
             let dead_letters = (group.queue.kind == QueueKind::Durable).then_some(group.dead_letters);
             member(body, "deadLetters").or_null(dead_letters, Value::number);
         });
+    });
+    append_array(&mut body, "refusingQueues", refusing, |body, queue| {
+        member(body, "name").text(&queue.name);
+        member(body, "tenant").or_null(has_tenants.then(|| TenantId(queue.tenant).to_string()), Value::plain);
+        member(body, "kind").plain(if queue.is_durable { QueueKind::Durable } else { QueueKind::Ephemeral }.word());
     });
     body
 }

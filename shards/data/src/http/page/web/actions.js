@@ -50,7 +50,7 @@ export function proposeRedrive(address, row, { start, next, exact }, groups) {
   propose({
     title: "Redrive these dead letters?",
     verb: "Redrive",
-    facts: [...queueFacts(address), ["Error", format.error(row)]],
+    facts: [...queueFacts(address), ["Error", format.error(row), "lines"]],
     fields: groups.length > 1 ? [["Groups", group]] : [],
     effect: () =>
       group.value

@@ -55,11 +55,12 @@ export interface Core {
   connections: number | null;
 }
 
-export interface History {
+/** An older broker lacks all but `requests`. */
+export type Timed = "requests" | "durableDeliveries" | "ephemeralDeliveries" | "storeCommits" | "storeReads";
+
+export interface History extends Partial<Record<Timed, Percentiles<Series>>> {
   timeMs: number[];
   stepMs: number;
-  requests: Percentiles<Series>;
-  deliveries: Percentiles<Series>;
   rates: { http: Series; kafka: Series; rembus: Series };
 }
 
@@ -77,7 +78,7 @@ export interface Member {
 }
 
 /** One broker's own report. */
-export type Status = Omit<Live, "history" | "queues" | "groups" | "slas">;
+export type Status = Omit<Live, "history" | "queues" | "groups" | "slas" | "refusingQueues">;
 
 /** GET /api/v1/live */
 export interface Live {
@@ -91,13 +92,16 @@ export interface Live {
   database: { kind: "sqlite" | "postgres" | null; state: "connected" | "disconnected" | "full" };
   maintenance: { push: boolean; pop: boolean };
   messages: { pushed: number; popped: number };
-  latency: { windowSeconds: number; requests: Percentiles<number | null>; deliveries: Percentiles<number | null> };
+  latency: { windowSeconds: number; requests: Percentiles<number | null> } & Partial<
+    Record<Timed | "durableRequests" | "ephemeralRequests", Percentiles<number | null>>
+  >;
   history: History;
   cores: Core[];
   queueCount: { ephemeral: number; durable: number | null };
   queues: LiveQueue[];
   groups: LiveGroup[];
   slas?: LiveSla[] | null;
+  refusingQueues?: Pick<LiveQueue, "tenant" | "kind" | "name">[];
   countedAtMs: number | null;
   members: Member[];
   refusals: { protocol: string; code: string; total: number; lastMinute: number }[];
@@ -221,6 +225,8 @@ export interface Counts {
 /** GET /api/v1/resources/queues/:queue */
 export interface DurableQueue {
   options?: Record<string, unknown>;
+  ineffectiveOptions?: Record<string, string>;
+  defaultOptions?: Record<string, unknown>;
   retainedBytes: number;
   totals: Counts;
   partitions: { name: string; stats: Counts }[];
@@ -228,7 +234,7 @@ export interface DurableQueue {
 
 /** GET /api/v1/live/queue */
 export interface QueueTraffic {
-  rates: { pushed: number; pushedBytes: number; delivered: number } | null;
+  rates: { pushed: number; pushedBytes: number; delivered: number; refused?: number } | null;
   sla: LiveSla | null;
   missing: Missing[];
 }

@@ -1,6 +1,6 @@
 // Making and changing elements. All data enters the page through these functions, and only ever as text.
 
-import { visible } from "./format.js";
+import { visible, visibleLines } from "./format.js";
 
 /** @param {string} id */
 export function byId(id) {
@@ -33,14 +33,14 @@ export function isSelected(node) {
   return selection !== null && !selection.isCollapsed && selection.containsNode(node, true);
 }
 
-/** Changes a text, unless it is selected. @param {HTMLElement} node @param {string} text */
-export function setText(node, text) {
-  if (!isSelected(node)) replaceText(node, text);
+/** Changes a text, unless it is selected. @param {HTMLElement} node @param {string} text @param {boolean} hasLines */
+export function setText(node, text, hasLines = false) {
+  if (!isSelected(node)) replaceText(node, text, hasLines);
 }
 
-/** Changes a text that must never be out of date. @param {HTMLElement} node @param {string} text */
-export function replaceText(node, text) {
-  const shown = visible(text);
+/** Changes a text that must never be out of date. @param {HTMLElement} node @param {string} text @param {boolean} hasLines */
+export function replaceText(node, text, hasLines = false) {
+  const shown = hasLines ? visibleLines(text) : visible(text);
   if (node.textContent !== shown) node.textContent = shown;
 }
 
@@ -54,9 +54,14 @@ export function addRemark(panel) {
   return remark;
 }
 
-/** A list of labels, each with its text. @param {string[][]} rows */
+/** A list of labels, each with its text, and with "lines" if that is no name and may have several. @param {string[][]} rows */
 export function facts(rows) {
-  return element("dl", "facts", ...rows.flatMap(([label, text]) => [element("dt", "", label), element("dd", "", text)]));
+  const pairs = rows.map(([label, text, style]) => {
+    const value = element("dd", style);
+    replaceText(value, text, style === "lines");
+    return [element("dt", "", label), value];
+  });
+  return element("dl", "facts", ...pairs.flat());
 }
 
 /** A row of figures with labels. */

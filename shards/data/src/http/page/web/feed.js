@@ -1,7 +1,7 @@
 // Follows a cluster or one broker through the answers of /api/v1/live: joins their points into one history, and notices
 // when the broker has restarted or an unrelated one answers at its address.
 
-/** @import { History, Live, Percentiles, Series, Status } from "./answers.js" */
+/** @import { History, Live, Percentiles, Series, Status, Timed } from "./answers.js" */
 
 export const HISTORY_MS = 600_000;
 
@@ -11,7 +11,7 @@ const SWITCH_AFTER_MS = 10_000;
 /** The brokers of a cluster may disagree about the time by this much. */
 const CLOCK_SKEW_MS = 5000;
 
-/** @typedef {"requests" | "deliveries" | "rates"} Topic */
+/** @typedef {Timed | "rates"} Topic */
 /** @typedef {{timeMs: number} & Record<Topic, Series>} Point */
 
 /** Whether an answer is about several brokers. @param {Live} live */
@@ -105,13 +105,16 @@ function hasRestarted(before, now) {
 }
 
 /** @param {History} history @returns {Point[]} */
-function pointsOf({ timeMs, requests, deliveries, rates }) {
-  /** @param {Percentiles<Series>} columns @param {number} at */
-  const percentiles = ({ p50Us, p99Us, p999Us }, at) => [p50Us[at], p99Us[at], p999Us[at]];
+function pointsOf({ timeMs, requests, durableDeliveries, ephemeralDeliveries, storeCommits, storeReads, rates }) {
+  /** @param {Percentiles<Series> | undefined} columns @param {number} at */
+  const percentiles = (columns, at) => [columns?.p50Us, columns?.p99Us, columns?.p999Us].map((it) => it?.[at] ?? null);
   return timeMs.map((timeMs, at) => ({
     timeMs,
     requests: percentiles(requests, at),
-    deliveries: percentiles(deliveries, at),
+    durableDeliveries: percentiles(durableDeliveries, at),
+    ephemeralDeliveries: percentiles(ephemeralDeliveries, at),
+    storeCommits: percentiles(storeCommits, at),
+    storeReads: percentiles(storeReads, at),
     rates: [rates.http[at], rates.kafka[at], rates.rembus[at]],
   }));
 }

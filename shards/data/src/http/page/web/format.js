@@ -138,6 +138,11 @@ export function lacking(ids) {
   return ids.length > 0 ? `This may be incomplete: there is no report from ${ids.join(", ")}.` : "";
 }
 
+/** As `visible`, but with its line ends and tabs, such as those of a stack trace. @param {string} text */
+export function visibleLines(text) {
+  return text.replaceAll("\r\n", "\n").replace(/[^\n\t]+/g, (part) => visible(part));
+}
+
 /** A text with escapes for its invisible characters, so that it cannot pass for another. @param {string} text */
 export function visible(text) {
   return text.replace(INVISIBLE, (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`);

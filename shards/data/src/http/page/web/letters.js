@@ -16,7 +16,7 @@ const remark = addRemark(panel);
 const table = new Table(panel, {
   key: (row) => [row.errorId],
   columns: [
-    { title: "Error", style: "name", text: format.error, tone: (row) => (row.error ? "" : "faint") },
+    { title: "Error", style: "lines", text: format.error, tone: (row) => (row.error ? "" : "faint") },
     { title: "Letters", style: "number", text: (row) => format.shortCount(row.count) },
     { title: "Action", style: "action", text: () => "Redrive", act: (row) => row.redrive() },
   ],

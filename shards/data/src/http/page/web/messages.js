@@ -85,7 +85,7 @@ function parseExactly(text) {
 function entry(message) {
   const record = kafkaRecord(message.data);
   const payload = message.payloadAvailable === false ? "(damaged)" : (record?.value ?? pretty(message.data));
-  const preview = payload.slice(0, PAYLOAD_CHARS_MAX).replace(/\n\s*/g, " ").slice(0, PREVIEW_CHARS_MAX);
+  const preview = oneLine(payload);
   const state = message.status?.replace("_", " ") ?? (message.errorMessage || "no reason given");
   const isFailed = message.status === undefined || message.status === "dead_letter";
   const summary = element(
@@ -93,7 +93,7 @@ function entry(message) {
     "",
     element("span", "when", format.clock(Date.parse(message.createdAt))),
     element("code", "", preview),
-    element("span", isFailed ? "state warning" : "state", state.slice(0, PREVIEW_CHARS_MAX)),
+    element("span", isFailed ? "state warning" : "state", oneLine(state)),
   );
   const details = element("details", "", summary);
   const unfold = () => details.append(factsOf(message, record?.facts ?? []), block(payload));
@@ -101,20 +101,25 @@ function entry(message) {
   return details;
 }
 
+/** The beginning of a text, with a space for each line end and tab. @param {string} text */
+function oneLine(text) {
+  return text.slice(0, PAYLOAD_CHARS_MAX).replace(/(\r?\n|\t)[ \t]*/g, " ").slice(0, PREVIEW_CHARS_MAX);
+}
+
 /** @param {Message} message @param {string[][]} more */
 function factsOf({ partition, transactionId, consumerGroup, errorMessage, retryCount, headers = {} }, more) {
   const all = [["Partition", partition], ["Transaction id", transactionId], ...more];
-  for (const [name, value] of Object.entries(headers)) all.push([`Header ${name.slice(0, PREVIEW_CHARS_MAX)}`, value]);
+  for (const [name, value] of Object.entries(headers)) all.push([`Header ${name.slice(0, PREVIEW_CHARS_MAX)}`, value, "lines"]);
   if (consumerGroup !== undefined) {
-    all.push(["Group", format.group(consumerGroup)], ["Retries", String(retryCount)], ["Error", errorMessage ?? ""]);
+    all.push(["Group", format.group(consumerGroup)], ["Retries", String(retryCount)], ["Error", errorMessage ?? "", "lines"]);
   }
-  return facts(all.map(([label, text]) => [label, shortened(text)]));
+  return facts(all.map(([label, text, style]) => [label, shortened(text), style]));
 }
 
 /** @param {string} payload */
 function block(payload) {
   const made = Object.assign(element("pre"), { tabIndex: 0 });
-  made.textContent = shortened(payload).split("\n").map(format.visible).join("\n");
+  made.textContent = format.visibleLines(shortened(payload));
   return made;
 }
 
@@ -135,7 +140,7 @@ function kafkaRecord(payload) {
   if (!/^(h,)?k,t,v$/.test(members)) return null;
   const { h = [], k, v } = /** @type {Envelope} */ (payload);
   try {
-    const headers = h.map((header) => [`Header ${header.k.slice(0, PREVIEW_CHARS_MAX)}`, decoded(header.v)]);
+    const headers = h.map((header) => [`Header ${header.k.slice(0, PREVIEW_CHARS_MAX)}`, decoded(header.v), "lines"]);
     return { value: prettyIfJson(decoded(v)), facts: [["Kafka key", decoded(k)], ...headers] };
   } catch {
     // JSON that only has the same names.

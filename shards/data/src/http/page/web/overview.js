@@ -4,7 +4,7 @@
 /** @import { Point } from "./feed.js" */
 
 import { Chart } from "./chart.js";
-import { Figures, addRemark, byId, setText } from "./dom.js";
+import { Figures, addRemark, byId, element, setText } from "./dom.js";
 import { brokersOf, isCluster } from "./feed.js";
 import * as format from "./format.js";
 import { linkToQueue } from "./links.js";
@@ -42,21 +42,26 @@ const RATES = {
 };
 
 const totals = new Figures(byId("totals"));
-const charts = {
-  requests: new Chart("requests", LATENCY),
-  deliveries: new Chart("deliveries", LATENCY),
-  rates: new Chart("rates", RATES),
-};
+const TIMED = /** @type {const} */ (["requests", "durableDeliveries", "ephemeralDeliveries", "storeCommits", "storeReads"]);
+const latencyCharts = TIMED.map((topic) => ({ topic, chart: new Chart(topic, LATENCY) }));
+const ratesChart = new Chart("rates", RATES);
+const requestsByKind = byId("requests").appendChild(element("p", "peak"));
 const queuesRemark = addRemark(byId("queues"));
 const groupsRemark = addRemark(byId("groups"));
 
-/** @type {Table<LiveQueue>} */
+/** @type {Table<LiveQueue & {isRefusing: boolean}>} */
 const queues = new Table(byId("queues"), {
   key: (row) => [row.tenant, row.kind, row.name],
   columns: [
     { title: "Queue", style: "name", text: (row) => row.name, tag: tenantTag, link: linkToQueue },
     { title: "Kind", style: "kind faint wide", text: (row) => row.kind },
-    { title: "Messages", style: "number", text: (row) => format.shortCount(row.messages) },
+    {
+      title: "Messages",
+      style: "number",
+      text: (row) => format.shortCount(row.messages),
+      tag: (row) => (row.isRefusing ? "full" : ""),
+      tone: (row) => (row.isRefusing ? "bad" : ""),
+    },
     oldestColumn(),
   ],
 });
@@ -182,7 +187,9 @@ export function showOverview(live, points) {
   const queueCount = (live.queueCount.durable ?? 0) + live.queueCount.ephemeral;
   showTotals(live);
   showCharts(live, points);
-  queues.show(live.queues, "No queues yet. The first push makes one.");
+  const refusing = new Set(live.refusingQueues?.map(linkToQueue));
+  const rows = live.queues.map((row) => ({ ...row, isRefusing: refusing.has(linkToQueue(row)) }));
+  queues.show(rows, "No queues yet. The first push makes one.");
   groups.show(live.groups, "No consumer groups yet.");
   byId("slas").hidden = !live.slas?.length;
   slas.show(live.slas ?? [], "");
@@ -219,14 +226,17 @@ function showTotals(live) {
 
 /** @param {Live} live @param {Point[]} points */
 function showCharts({ latency, history }, points) {
-  for (const topic of /** @type {const} */ (["requests", "deliveries"])) {
-    const { count, p50Us, p99Us, p999Us } = latency[topic];
+  for (const { topic, chart } of latencyCharts) {
+    const { count = null, p50Us = null, p99Us = null, p999Us = null } = latency[topic] ?? {};
     const remark = `${format.compact(count)} in the last ${latency.windowSeconds} s`;
-    charts[topic].show(points, [p50Us, p99Us, p999Us], remark);
+    chart.show(points, [p50Us, p99Us, p999Us], remark);
   }
+  const kinds = [latency.durableRequests, latency.ephemeralRequests];
+  const [durable, ephemeral] = kinds.map((times) => format.duration(times?.p99Us ?? null));
+  setText(requestsByKind, `p99 by kind: durable ${durable}, ephemeral ${ephemeral}`);
   const recent = points.slice(-RATE_POINTS);
   const means = RATES.lines.map(
     (_, line) => recent.reduce((sum, { rates }) => sum + (rates[line] ?? 0), 0) / Math.max(recent.length, 1),
   );
-  charts.rates.show(points, means, `mean of the last ${(RATE_POINTS * history.stepMs) / 1000} s`);
+  ratesChart.show(points, means, `mean of the last ${(RATE_POINTS * history.stepMs) / 1000} s`);
 }

@@ -26,6 +26,7 @@ import { Watch } from "./watch.js";
  * @property {Partition[]} partitions
  * @property {Page<Timer>} [timers]
  * @property {Record<string, unknown>} [options] Missing if the reader may not see them, or the broker lacks them.
+ * @property {Record<string, string>} [ineffective] Why some of those have no effect.
  * @property {string} problem
  */
 
@@ -72,7 +73,7 @@ const timers = new Table(byId("queue-timers"), {
     { title: "Partition", style: "name wide", text: (row) => row.partition },
     {
       title: "Last error",
-      style: "name wide",
+      style: "lines wide",
       text: (row) => row.lastError ?? format.NONE,
       tone: (row) => (row.attempts > 0 ? "warning" : "faint"),
     },
@@ -142,17 +143,25 @@ function showReading(reading, address) {
   byId("queue-timers").hidden = !reading.timers?.rows.length;
   timers.show(reading.timers?.rows ?? [], "");
   setText(timersRemark, reading.timers?.truncated ? `the first ${ROWS_MAX} by key` : "by key");
-  if (reading.options) showOptions(Object.entries(reading.options));
+  if (reading.options) showOptions(Object.entries(reading.options).flatMap(flattened), reading.ineffective ?? {});
   return reading.problem;
 }
 
-/** @param {[name: string, value: unknown][]} entries */
-function showOptions(entries) {
+/** An option, or each member of one that has several. @param {[string, unknown]} option @returns {[string, unknown][]} */
+function flattened([name, value]) {
+  if (typeof value !== "object" || value === null) return [[name, value]];
+  return Object.entries(value).map(([inner, value]) => [`${name}.${inner}`, value]);
+}
+
+/** @param {[name: string, value: unknown][]} entries @param {Record<string, string>} ineffective */
+function showOptions(entries, ineffective) {
   byId("queue-options").hidden = false;
   // An option that was unset is no longer listed.
   if (!isSelected(byId("queue-options"))) options.clear();
   for (const [name, value] of entries.sort(([one], [other]) => one.localeCompare(other))) {
-    options.set(name, typeof value === "string" ? value : JSON.stringify(value));
+    const why = ineffective[name];
+    const remark = why?.includes("no effect") ? why : `not in effect: ${why}`;
+    options.set(name, why ? `${value} (${remark})` : String(value)).className = why ? "faint" : "";
   }
 }
 
@@ -247,7 +256,8 @@ async function readDurable({ name, tenant }) {
       })),
     partitions: queue.partitions.map(({ name, stats }) => ({ name, pending: stats.pending })),
     timers,
-    options: queue.options,
+    options: queue.options && { ...queue.defaultOptions, ...queue.options },
+    ineffective: queue.ineffectiveOptions,
     problem: full && `A partition has 2,000 unfinished messages, and delivers only retries to: ${full}.`,
   };
 }

@@ -14,8 +14,8 @@ import { linkToQueue } from "./links.js";
 /** How long the page says that another broker has answered. */
 const OTHER_BROKER_MS = 60_000;
 
-/** So many queues that miss their SLA get a line each. */
-const SLA_LINES_MAX = 3;
+/** So many queues with the same trouble get a line each. */
+const QUEUE_LINES_MAX = 3;
 
 /** @param {Feed} feed @param {ApiError | null} failure Why the last poll failed. */
 export function showStatus(feed, failure) {
@@ -55,7 +55,7 @@ function failureNotices({ live }, failure) {
 /** @param {Feed} feed @returns {Notice[]} */
 function feedNotices({ live, member, restartedAtMs, otherAtMs }) {
   if (!live) return [];
-  const notices = [...slaNotices(live), ...memberNotices(live)];
+  const notices = [...slaNotices(live), ...refusalNotices(live), ...memberNotices(live)];
   if (restartedAtMs !== null && live.nowMs - restartedAtMs < HISTORY_MS && !isCluster(live)) {
     notices.push(["info", `The broker restarted at ${clock(restartedAtMs)}. Charts and totals begin there.`]);
   }
@@ -77,8 +77,19 @@ function slaNotices({ slas }) {
   const missed = (slas ?? []).filter(({ state }) => state === "missed");
   /** @type {Notice[]} */
   const notices = missed.map((row) => ["bad", `The queue ${row.name} misses its SLA.`, linkToQueue(row)]);
-  if (notices.length <= SLA_LINES_MAX) return notices;
-  return [...notices.slice(0, SLA_LINES_MAX - 1), ["bad", "More queues miss their SLA. The overview lists them."]];
+  return fewOf(notices, "More queues miss their SLA. The overview lists them.");
+}
+
+/** @param {Live} live @returns {Notice[]} */
+function refusalNotices({ refusingQueues = [] }) {
+  /** @type {Notice[]} */
+  const notices = refusingQueues.map((row) => ["bad", `The queue ${row.name} has no room for pushes.`, linkToQueue(row)]);
+  return fewOf(notices, "More queues have no room for pushes. queen status lists them.");
+}
+
+/** @param {Notice[]} notices @param {string} rest Stands for those that are left out. @returns {Notice[]} */
+function fewOf(notices, rest) {
+  return notices.length <= QUEUE_LINES_MAX ? notices : [...notices.slice(0, QUEUE_LINES_MAX - 1), ["bad", rest]];
 }
 
 /** Who is missing, and one line for each trouble with the brokers that have it. @param {Live} live @returns {Notice[]} */

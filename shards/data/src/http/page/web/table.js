@@ -7,7 +7,7 @@ import { count, visible } from "./format.js";
  * @template Row
  * @typedef {object} Column
  * @property {string} title
- * @property {string} [style] Classes for its cells.
+ * @property {string} [style] Classes for its cells. With `lines`, a text may have several.
  * @property {(row: Row) => string} text
  * @property {(row: Row) => string} [tone] A class that depends on the row.
  * @property {(row: Row) => string} [tag] A faint word after the text.
@@ -114,7 +114,7 @@ function fill(cell, column, row) {
   const [text, tag] = /** @type {NodeListOf<HTMLElement>} */ (cell.querySelectorAll(".text, .tag"));
   const content = column.text(row);
   cell.className = `${column.style ?? ""} ${column.tone?.(row) ?? ""}`;
-  setText(text, content);
+  setText(text, content, column.style?.includes("lines"));
   setText(tag, column.tag?.(row) ?? "");
   // A name may be cut off.
   if (column.style?.includes("name")) text.title = visible(content);

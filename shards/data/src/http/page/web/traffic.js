@@ -25,6 +25,8 @@ function show({ rates, sla, missing }) {
   figures.set("Pushed", rates ? `${format.compact(rates.pushed)}/s` : format.NONE);
   figures.set("Pushed size", rates ? `${format.size(rates.pushedBytes)}/s` : format.NONE);
   figures.set("Delivered", rates ? `${format.compact(rates.delivered)}/s` : format.NONE);
+  const refused = rates?.refused;
+  figures.set("Refused pushes", refused === undefined ? format.NONE : `${format.compact(refused)}/s`).className = refused ? "bad" : "";
   setText(remark, sla ? `target: ${sla.target}` : "no SLA is set");
   if (sla) {
     figures.set("SLA", sla.state).className = format.SLA_TONES[sla.state];

@@ -18,7 +18,7 @@ pub(crate) use self::{
     lists::Lists,
     totals::MessageTotals,
 };
-use super::{figures::Figures, history::Point, meters::QueueReading};
+use super::{figures::Figures, history::Point, meters::QueueReading, refusing::RefusingQueue};
 
 /// A member's part of the cluster's live report.
 #[derive(Serialize, Deserialize)]
@@ -31,6 +31,9 @@ pub(crate) struct LiveShare {
     pub(crate) figures: Figures,
     pub(crate) totals: MessageTotals,
     pub(crate) lists: Lists,
+    /// An older broker does not send them.
+    #[serde(default)]
+    pub(crate) refusing: Vec<RefusingQueue>,
     pub(crate) history: HistoryShare,
     /// `None` until it has read its meters once.
     pub(crate) slas: Option<queen_sla::cluster::Share>,

@@ -22,7 +22,10 @@ pub(super) async fn serve(
 ) -> Response<'static> {
     beat(call, &request, client_id).await.unwrap_or_else(|KafkaError { code, message }| {
         if let (ErrorCode::GROUP_MAX_SIZE_REACHED | ErrorCode::GROUP_ID_NOT_FOUND, Some(message)) = (code, &message) {
-            call.warn("refused a member of a Kafka group", message);
+            call.warn(
+                "refused a member of a Kafka group",
+                format_args!("{message} (the group is {:?})", request.group_id),
+            );
         }
         Response { error_code: code, error_message: message, ..Response::default() }
     })

@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use queen_fabric::budget::PoolPermit;
-use queen_kafka::group::{Join, MemberRef, Reply as GroupReply, SessionLimit, SyncRequest};
+use queen_kafka::group::{
+    GROUP_BYTES_MAX, Join, MEMBERS_MAX, MemberRef, Reply as GroupReply, SessionLimit, SyncRequest,
+};
 use queen_runtime::random;
 use queen_wire::kafka::{ErrorCode, heartbeat, join_group, leave_group, sync_group};
 
@@ -51,11 +53,36 @@ fn park<'c>(
             Ok(_) => unreachable!("the answer matches the request"),
             Err(code) => refusal(code),
         };
+        report_refusal(call, &group, &reply);
         Ok(Reply::Now(match reply {
             GroupReply::Join(response) => call.respond(&response).await,
             GroupReply::Sync(response) => call.respond(&response).await,
         }))
     }))
+}
+
+/// Logs why the coordinator has refused a member for good. The response has only a code, which may mislead.
+fn report_refusal(call: Call<'_, impl Host>, group: &str, reply: &GroupReply) {
+    let code = match reply {
+        GroupReply::Join(response) => response.error_code,
+        GroupReply::Sync(response) => response.error_code,
+    };
+    let mib = GROUP_BYTES_MAX >> 20;
+    match code {
+        ErrorCode::INVALID_COMMIT_OFFSET_SIZE => call.warn(
+            "refused to let a Kafka group grow",
+            format_args!("{group:?} would have more than {mib} MiB of its members' metadata and assignments"),
+        ),
+        ErrorCode::GROUP_MAX_SIZE_REACHED => call.warn(
+            "refused a member of a full Kafka group",
+            format_args!("{group:?} would have more than {MEMBERS_MAX} members, or too large subscriptions"),
+        ),
+        ErrorCode::INCONSISTENT_GROUP_PROTOCOL => call.warn(
+            "refused a member that does not fit its Kafka group",
+            format_args!("it shares no protocol type or no assignor with {group:?}"),
+        ),
+        _ => {}
+    }
 }
 
 pub(super) async fn serve_join<'c, H: Host>(

@@ -263,6 +263,7 @@ impl<T: Copy> Log<T> {
         if let Some(timer_us) = group.timer_us {
             self.deadlines.clear_group(timer_us, slot);
         }
+        self.listings.forget(&self.cache[group.queue].row, Some(&group.name));
         let listed = &mut self.cache[group.queue].groups;
         listed.remove(&group.name);
         super::shrink::map(listed);

@@ -44,7 +44,7 @@ impl<T: Copy> Log<T> {
             match (verdict, tx.request.receipt.filter(|_| tx.repeats.is_none())) {
                 (Verdict::Fits, _) => {}
                 (Verdict::Unknown, _) => return Some(self.await_count(key, queue)),
-                (Verdict::Full(failure), None) => return Some(failure.into()),
+                (Verdict::Full(failure), None) => return Some(self.refuse_as_full(queue, failure)),
                 // This very request may have filled the queue, and lost its answer.
                 (Verdict::Full(_), Some(receipt)) => {
                     self.read_own(key, Load::Receipt(tx.tenant(), receipt));
