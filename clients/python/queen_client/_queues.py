@@ -11,19 +11,22 @@ from urllib.parse import quote, urlencode
 
 from . import _check as check
 from ._brokers import Brokers
-from ._error import Error
+from ._error import Error, log
 from ._message import Message
 from ._wire import ANY, decode, encode
 
 # Pushes and acks in flight. Pops do not count, because they may wait for these, and neither do renewals.
 POSTS_MAX = 64
 ERROR_CHARACTERS_MAX = 2000
+# A warning about a push is logged once for each queue. Beyond this many queues, all are forgotten.
+WARNED_QUEUES_MAX = 1000
 
 
 class Queues:
     def __init__(self, brokers: Brokers) -> None:
         self._brokers = brokers
         self._posts = asyncio.Semaphore(POSTS_MAX)
+        self._warned_queues: set[str] = set()
 
     async def push(
         self,
@@ -42,7 +45,8 @@ class Queues:
         transaction_id = _uuid7() if transaction_id is None else transaction_id
         headers = dict(headers) if headers else None
         item = _given(queue=queue, partition=partition, headers=headers, transactionId=transaction_id)
-        await self._post(b"push", {"items": [{**item, "payload": payload}]}, _check_push, is_repeatable=True)
+        body = {"items": [{**item, "payload": payload}]}
+        await self._post(b"push", body, lambda results: self._check_push(queue, results[0]), is_repeatable=True)
         return transaction_id
 
     async def pop(
@@ -95,6 +99,15 @@ class Queues:
         flag = "true" if auto_ack else None
         target = _target("ephemeral/pop", queue=queue, group=group, partition=partition, batch=batch, autoAck=flag)
         return await self._brokers.request(target, None, read, is_repeatable=not auto_ack, wait_s=wait)
+
+    def _check_push(self, queue: str, result: Any) -> None:
+        if (status := result["status"]) not in ("queued", "duplicate", "buffered"):
+            raise Error(result.get("code", "bad_response"), f"the push has the status {status!r}")
+        if "warning" in result and queue not in self._warned_queues:
+            if len(self._warned_queues) >= WARNED_QUEUES_MAX:
+                self._warned_queues.clear()
+            self._warned_queues.add(queue)
+            log.warning("a push to %r is stored, but %s", queue, result["warning"])
 
     async def _ack(
         self, message: Message, status: str, error: str | None = None, retry_after_s: float | None = None
@@ -180,11 +193,6 @@ def _durable(it: Any, queue: str, group: str | None) -> Message:
     headers = {name: value for name, value in pairs if isinstance(value, str)}
     lease = group, it["partitionId"], it["leaseId"]
     return Message(it["data"], headers, queue, it["partition"], it["transactionId"], it["deliveryAttempt"], *lease)
-
-
-def _check_push(results: Any) -> None:
-    if (status := results[0]["status"]) not in ("queued", "duplicate", "buffered"):
-        raise Error(results[0].get("code", "bad_response"), f"the push has the status {status!r}")
 
 
 def _check_ack(results: Any) -> None:

@@ -27,13 +27,19 @@ pub struct Client {
     brokers: Arc<brokers::Brokers>,
     calls: Arc<calls::Calls>,
     is_stopping: Arc<AtomicBool>,
+    warned_queues: Arc<queues::WarnedQueues>,
 }
 
 impl Client {
     /// Takes a URL or a [`Config`], and connects at the first use. A malformed URL or token is `invalid_input`.
     pub fn new(config: impl Into<Config>) -> Result<Self> {
         let brokers = Arc::new(brokers::Brokers::new(config.into())?);
-        Ok(Self { brokers, calls: Arc::new(calls::Calls::new()), is_stopping: Arc::default() })
+        Ok(Self {
+            brokers,
+            calls: Arc::new(calls::Calls::new()),
+            is_stopping: Arc::default(),
+            warned_queues: Arc::default(),
+        })
     }
 }
 

@@ -1,8 +1,9 @@
 //! Push, pop and ack, on both kinds of queues.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, HashSet},
     fmt::Display,
+    sync::{Mutex, PoisonError},
     time::{Duration, SystemTime},
 };
 
@@ -70,6 +71,27 @@ struct Delivery {
     headers: Value,
 }
 
+/// The queues for which the warning of a push has been logged.
+#[derive(Default)]
+pub(crate) struct WarnedQueues(Mutex<HashSet<String>>);
+
+impl WarnedQueues {
+    /// Beyond this many, all are forgotten.
+    const MAX: usize = 1000;
+
+    /// Returns whether the queue is new.
+    fn insert(&self, queue: &str) -> bool {
+        let mut queues = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if queues.contains(queue) {
+            return false;
+        }
+        if queues.len() >= Self::MAX {
+            queues.clear();
+        }
+        queues.insert(queue.to_owned())
+    }
+}
+
 impl Client {
     /// Stores a message in a durable queue or the broker's spool, and returns its transaction id. Retries carry the
     /// same id, so they store it once unless the queue has `dedupWindowSeconds` 0.
@@ -95,6 +117,9 @@ impl Client {
         }
         append_payload(&mut body, r#","payload":"#, payload, "}]}")?;
         let result = &self.post("push", &body, None).await?[0];
+        if let Some(warning) = result["warning"].as_str().filter(|_| self.warned_queues.insert(options.queue)) {
+            tracing::warn!(queue = options.queue, "a push is stored, but {warning}");
+        }
         match result["status"].as_str() {
             Some("queued" | "duplicate" | "buffered") => Ok(id),
             _ => Err(Error::new(result["code"].as_str().unwrap_or("bad_response"), format!("not stored: {result}"))),

@@ -40,6 +40,24 @@ async fn a_durable_message_keeps_its_names_and_headers_through_a_nack() -> Resul
 }
 
 #[tokio::test]
+async fn the_warning_of_a_push_is_logged_once_for_each_queue() -> Result<(), Error> {
+    let (broker, file) = (Broker::start(&[]), tempfile::NamedTempFile::new().expect("a file"));
+    let subscriber = tracing_subscriber::fmt().with_writer(Mutex::new(file.reopen().expect("the file"))).finish();
+    let (client, _logging) = (client_of(&broker), tracing::subscriber::set_default(subscriber));
+    for queue in ["first", "second"] {
+        let options = json!({ "queue": queue, "options": { "kafkaPartitions": "numbered" } });
+        assert_eq!(broker.connect().post("/api/v1/configure", options.to_string()).status, 200);
+    }
+    for queue in ["first", "plain", "second", "first"] {
+        client.push(queue, &1).await?;
+    }
+    let log = std::fs::read_to_string(file.path()).expect("the log");
+    let lines = Vec::from_iter(log.lines().filter(|line| line.contains("WARN") && line.contains("Kafka's consumers")));
+    assert!(matches!(lines[..], [one, other] if one.contains("first") && other.contains("second")), "{log}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn an_ephemeral_message_comes_back_until_its_ack() -> Result<(), Error> {
     let broker = Broker::start(&[]);
     let client = client_of(&broker);

@@ -27,6 +27,15 @@ async def test_a_durable_message_keeps_its_names_and_headers_and_is_stored_once(
     assert "ignored" not in caplog.text
 
 
+async def test_the_warning_of_a_push_is_logged_once_for_each_queue(broker, caplog):
+    for queue in "first", "second":
+        post(broker, "configure", {"queue": queue, "options": {"kafkaPartitions": "numbered"}})
+    async with patient(broker.url) as client:
+        for queue in "first", "plain", "second", "first":
+            await client.push(queue, 1)
+    assert [record.args[0] for record in caplog.records if "Kafka's consumers" in record.message] == ["first", "second"]
+
+
 async def test_a_failed_message_returns_after_its_delay(broker):
     post(broker, "configure", {"queue": "q", "options": {"kafkaPayload": "plain"}})
     async with patient(broker.url) as client:

@@ -1,5 +1,6 @@
 """An HTTP push without a numbered partition, in a queue that Kafka's clients read."""
 
+import json
 import urllib.request
 
 import pytest
@@ -7,6 +8,7 @@ from command import Cli
 from conftest import TIMEOUT_S, eventually
 from kafka_groups import Group
 from kafka_wire import GROUP, TOPIC, ok
+from timer_site import schedule
 
 WIDTH = 8
 # The partition in which Java's producer puts the key "foobar": its hash is -790332482.
@@ -34,6 +36,43 @@ def test_the_answer_the_command_and_the_log_say_that_kafka_does_not_get_a_push(n
     node.stop()
     [line] = [line for line in node.log if "kafkaPartitioner" in line]
     assert "WARN" in line and TOPIC in line
+
+
+def test_a_timer_warns_when_it_is_scheduled_and_the_log_does_once(node):
+    ok(node.connect().create(width=WIDTH))
+    timers = [schedule("a", 3_600_000, queue=TOPIC), schedule("b", 3_600_000, queue=TOPIC, partition="0"), schedule("c", 1)]
+    alone = node.call("POST", "timers", {"operations": timers})["results"]
+    in_transaction = node.call("POST", "transaction", {"operations": [], "timers": timers})["results"]
+    for results in alone, in_transaction:
+        assert ["kafkaPartitioner" in result.get("warning", "") for result in results] == [True, False, False]
+    node.stop()
+    [line] = [line for line in node.log if "kafkaPartitioner" in line]
+    assert "WARN" in line and TOPIC in line
+
+
+def test_a_redrive_and_a_cycle_of_a_stream_warn_too(node):
+    ok(node.connect().create(width=WIDTH))
+    node.call("POST", "configure", {"queue": "jobs", "options": {"retryLimit": 0}})
+
+    def give_up(queue):
+        node.push(1, partition=f"of-{queue}", queue=queue)
+        [message] = node.call("GET", f"pop/queue/{queue}/partition/of-{queue}")["messages"]
+        node.call("POST", "ack", {**{name: message[name] for name in ("transactionId", "partitionId", "leaseId")}, "status": "dlq"})
+        return message
+
+    partition_id = give_up("jobs")["partitionId"]
+    assert "Kafka's consumers do not get this" in Cli(node.url).run("dlq", "redrive", "jobs", "--to", TOPIC, "--yes")[1]
+    retried = node.call("POST", "messages/{partitionId}/{transactionId}/retry".format(**give_up(TOPIC)), {})
+    assert "kafkaPartitioner" in retried["replayedAs"]["warning"]
+
+    def stream(route, **body):
+        with urllib.request.urlopen(f"{node.url}/streams/v1/{route}", json.dumps(body).encode(), TIMEOUT_S) as response:
+            return json.load(response)
+
+    query_id = stream("queries", name="copy", source_queue="jobs", config_hash="one")["query_id"]
+    items = [{"queue": TOPIC, "payload": 1}, {"queue": TOPIC, "partition": "0", "payload": 2}]
+    results = stream("cycle", query_id=query_id, partition_id=partition_id, push_items=items)["push_results"]
+    assert ["warning" in result for result in results] == [True, False]
 
 
 @pytest.mark.parametrize("path", ["shards", "facade", "postgres"])

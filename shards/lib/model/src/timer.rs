@@ -98,6 +98,8 @@ pub enum TimerResult {
         message_id: Uuid,
         /// The earliest time of its delivery, in microseconds since 1970.
         deliver_us: i64,
+        /// Whether its message will go to a partition that Kafka's consumers of the queue do not see.
+        is_hidden: bool,
     },
     /// It was pending, and will not fire.
     Cancelled {

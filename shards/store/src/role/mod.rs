@@ -366,7 +366,7 @@ impl Role {
         }
         for (tenant, queue, partition) in self.log.take_hidden_pushes() {
             let warning = queen_model::kafka::routing::HIDDEN_WARNING;
-            tracing::warn!(queue = &*queue, partition = &*partition, %tenant, "a message was pushed, but {warning}");
+            tracing::warn!(queue = &*queue, partition = &*partition, %tenant, "a message was pushed or scheduled, but {warning}");
         }
         more |= self.exchange_with_peers(cx, pauses);
         if self.control.due().is_some_and(|due| due <= Instant::now()) {

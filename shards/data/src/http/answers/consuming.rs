@@ -10,8 +10,9 @@ use super::{
     timers,
 };
 
-const HASHED_PARTITION: Entry = maybe("partition", Text, "The partition that `kafkaPartitioner` has chosen for it.");
-const HIDDEN_WARNING: Entry =
+pub(super) const HASHED_PARTITION: Entry =
+    maybe("partition", Text, "The partition that `kafkaPartitioner` has chosen for it.");
+pub(super) const HIDDEN_WARNING: Entry =
     maybe("warning", Text, "There if Kafka's consumers of its queue do not see its partition.");
 
 pub(super) const PUSH_RESULT: Kind = shape(

@@ -197,6 +197,7 @@ pub(crate) const REDRIVEN: Kind = shape(
         always("queue", Text, "The queue that they are from."),
         always("redriven", Count, "The number of dead letters that were put back."),
         REMAINING,
+        maybe("warning", Text, "There if Kafka's consumers of the queue do not see the partition of one of them."),
         maybe(
             "next",
             OrNull(&Text),

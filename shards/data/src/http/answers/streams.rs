@@ -1,9 +1,12 @@
 //! The answers of the routes of streams.
 
-use super::shape::{
-    Entry,
-    Kind::{self, Any, Boolean, Count, Either, Is, List, Object, OrNull, Text, Time, Uuid, Word},
-    always, shape,
+use super::{
+    consuming::{HASHED_PARTITION, HIDDEN_WARNING},
+    shape::{
+        Entry,
+        Kind::{self, Any, Boolean, Count, Either, Is, List, Object, OrNull, Text, Time, Uuid, Word},
+        always, shape,
+    },
 };
 
 const SUCCESS: Entry = always("success", Is(true), "Always true.");
@@ -76,6 +79,8 @@ const PUSH_RESULT: Kind = shape(
         always("messageId", Uuid, "Its id. All zeros if the cycle was sent before, and the id is unknown."),
         always("transactionId", Text, "Its `transactionId`, or else its id."),
         always("duplicate", Boolean, "Whether it was stored before."),
+        HASHED_PARTITION,
+        HIDDEN_WARNING,
     ],
 );
 

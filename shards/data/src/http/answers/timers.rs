@@ -27,6 +27,7 @@ pub(super) const RESULT_MEMBERS: &[Entry] = &[
         "Of a schedule: the id that its message will have. A repeated transaction lacks it and `deliverAt` once the timer is gone.",
     ),
     maybe("deliverAt", Time, "Of a schedule: it does not fire before this time of the store."),
+    maybe("warning", Text, "Of a schedule: there if Kafka's consumers of its queue do not see its partition."),
 ];
 
 pub(crate) const RESULT: Kind = shape("TimerResult", "The result of one operation on a timer.", RESULT_MEMBERS);

@@ -1,4 +1,4 @@
-//! Applies a queue's [routing](Routing) to pushes, and reports those that Kafka's consumers do not get.
+//! Applies a queue's [routing](Routing) to pushes and timers, and reports those that Kafka's consumers do not get.
 
 use std::{mem, sync::Arc};
 
@@ -7,6 +7,7 @@ use queen_model::{
     id::QueueId,
     kafka::routing::Routing,
     request::{PushPart, PushPartResult},
+    timer::{TimerOp, TimerResult},
 };
 
 use crate::{
@@ -79,6 +80,20 @@ impl<T: Copy> Log<T> {
         for (part, result) in parts.iter().zip(results) {
             if let Some(queue) = self.cache.queue(tenant, &part.queue) {
                 result.routing = Routing::of(&self.cache[queue].row.options.topic, &part.partition);
+            }
+        }
+    }
+
+    /// Tells the results of schedules whether Kafka's consumers will miss their messages, and reports those at once.
+    pub(crate) fn add_timer_routing(&mut self, tenant: TenantId, ops: &[TimerOp], results: &mut [TimerResult]) {
+        for (op, result) in ops.iter().zip(results) {
+            if let (TimerOp::Schedule { name, message, .. }, TimerResult::Scheduled { is_hidden, .. }) = (op, result)
+                && let Some(row) = self.cache.queue(tenant, &name.queue).map(|queue| &self.cache[queue].row)
+                && Routing::of(&row.options.topic, &message.partition) == Routing::Hidden
+            {
+                *is_hidden = true;
+                let place = || (tenant, Arc::clone(&row.name), Arc::clone(&message.partition));
+                self.reports.hidden_pushes().add(row.id, self.mono_us, place);
             }
         }
     }

@@ -37,9 +37,7 @@ impl TimerPlan {
     pub(crate) fn repeated(ops: &[TimerOp], held: &TimersFound) -> Self {
         let rows = by_name(held);
         let result = |op: &TimerOp| match (op, rows.get(op.name())) {
-            (TimerOp::Schedule { .. }, Some(row)) => {
-                TimerResult::Scheduled { has_replaced: false, message_id: row.message_id(), deliver_us: row.deliver_us }
-            }
+            (TimerOp::Schedule { .. }, Some(row)) => scheduled(false, row.message_id(), row.deliver_us),
             (TimerOp::Schedule { .. }, None) => TimerResult::ScheduledBefore,
             (TimerOp::Cancel(_), _) => TimerResult::Absent,
         };
@@ -58,6 +56,11 @@ impl TimerPlan {
             }
         }
     }
+}
+
+/// Where its message goes is [added](Log::add_timer_routing) with the answer.
+fn scheduled(has_replaced: bool, message_id: Uuid, deliver_us: i64) -> TimerResult {
+    TimerResult::Scheduled { has_replaced, message_id, deliver_us, is_hidden: false }
 }
 
 fn by_name(held: &TimersFound) -> HashMap<&TimerName, &TimerRow> {
@@ -185,7 +188,7 @@ impl<T: Copy> Log<T> {
                         follows_ack: row
                             .is_some_and(|row| row.follows_ack && row.message.transaction_id == message.transaction_id),
                     },
-                    TimerResult::Scheduled { has_replaced: row.is_some(), message_id: Uuid::default(), deliver_us: 0 },
+                    scheduled(row.is_some(), Uuid::default(), 0),
                 ),
                 (TimerOp::Cancel(_), Some(row)) => {
                     let transaction_id = Arc::clone(&row.message.transaction_id);

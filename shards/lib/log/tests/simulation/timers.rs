@@ -177,7 +177,7 @@ impl World {
         let has_withdrawn = match (op, result) {
             (
                 TimerOp::Schedule { name, message, .. },
-                TimerResult::Scheduled { has_replaced, message_id, deliver_us },
+                TimerResult::Scheduled { has_replaced, message_id, deliver_us, .. },
             ) => {
                 let promise = Promise { key: name.key.to_string(), id: message_id, deliver_us, fires: Some(true) };
                 self.promises.insert(message.transaction_id.to_string(), promise);

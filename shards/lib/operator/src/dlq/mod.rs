@@ -161,6 +161,7 @@ struct Settled {
     #[serde(default)]
     remaining: u64,
     next: Option<String>,
+    warning: Option<String>,
 }
 
 impl Command {
@@ -351,12 +352,14 @@ impl Selection {
     fn redrive(&self, context: &Context, to: Option<&str>, group_only: bool) -> Result {
         let only_for = self.filter.group.as_deref().filter(|_| group_only);
         let (queue, to) = (&self.queue, to.unwrap_or(&self.queue));
-        let mut redrive = Redrive { client: &context.client, selection: self, to, only_for, total: 0, redriven: 0 };
+        let mut redrive =
+            Redrive { client: &context.client, selection: self, to, only_for, total: 0, redriven: 0, warning: None };
         match self.filter.error().filter(|_| self.ids.is_empty()) {
             Some(error) => redrive.by_error(error)?,
             None => redrive.by_partition()?,
         }
-        let Redrive { total, redriven, .. } = redrive;
+        let Redrive { total, redriven, warning, .. } = redrive;
+        warning.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
         if redriven < total {
             let left = counted(total - redriven, "dead letter");
             output::note(&format!("{left} not put back by this command; `queen dlq ls` shows what is left"));
@@ -376,6 +379,8 @@ struct Redrive<'a> {
     /// The number of letters that the user has agreed to.
     total: u64,
     redriven: u64,
+    /// The broker's first warning.
+    warning: Option<String>,
 }
 
 impl Redrive<'_> {
@@ -432,6 +437,7 @@ impl Redrive<'_> {
             error.and(&format!("{} of {} were put back: repeat it for the rest", self.redriven, self.total))
         })?;
         self.redriven += settled.count;
+        self.warning = self.warning.take().or_else(|| settled.warning.clone());
         progress.set(self.redriven);
         Ok(settled)
     }

@@ -26,7 +26,11 @@ use queen_model::{
     browse::MessageAddress,
     clearance::Clearance,
     id::{Uuid, message_id},
-    kafka::{batch::NO_TIME, envelope::EnvelopeReader},
+    kafka::{
+        batch::NO_TIME,
+        envelope::EnvelopeReader,
+        routing::{HIDDEN_WARNING, Routing},
+    },
     letter::{LetterPage, LetterRow, LetterSelection},
     placement::{Subject, placement_of},
     record::{Record, Records, decode},
@@ -136,6 +140,7 @@ impl Edge {
             action,
             limit: request.limit.unwrap_or(u64::MAX),
             settled: 0,
+            has_hidden: false,
             started: Instant::now(),
         };
         Ok(call.respond_until_stopped(|stop| async move {
@@ -144,6 +149,9 @@ impl Edge {
                 member(body, "queue").text(&settling.selection.queue);
                 member(body, settling.action.word()).number(settling.settled);
                 member(body, "remaining").number(remaining);
+                if settling.has_hidden {
+                    member(body, "warning").text(HIDDEN_WARNING);
+                }
                 if settling.error.is_some() {
                     let next = (remaining > 0).then(|| cursor(settling.selection.after, settling.selection.until_us));
                     member(body, "next").or_null(next, Value::plain);
@@ -324,6 +332,8 @@ struct Settling {
     limit: u64,
     /// The number of letters that are settled.
     settled: u64,
+    /// Whether one has gone to a partition that Kafka's consumers of the queue do not see.
+    has_hidden: bool,
     started: Instant,
 }
 
@@ -368,6 +378,7 @@ impl Settling {
             let settled = self.edge.settle(self.selection.tenant, &page.rows, &self.action).await?;
             let Some(settled) = settled else { continue };
             self.settled += settled.letters;
+            self.has_hidden |= settled.pushes.iter().any(|pushed| pushed.routing == Routing::Hidden);
             self.selection.after = last.place();
             self.selection.until_us.get_or_insert(page.now_us);
             if !page.more {
@@ -442,6 +453,9 @@ fn replayed(letter: &LetterRow, pushed: &PushPartResult) -> Reply {
             member(body, "queueName").text(&letter.queue);
             member(body, "status").plain("queued");
             member(body, "offset").number(offset);
+            if pushed.routing == Routing::Hidden {
+                member(body, "warning").text(HIDDEN_WARNING);
+            }
         });
         member(body, "dlqRowRemoved").boolean(true);
     })

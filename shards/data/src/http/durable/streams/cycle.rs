@@ -276,6 +276,7 @@ impl CyclePlan {
             member(body, "messageId").plain(message.id.text());
             message.append_transaction_id(member(body, "transactionId"));
             member(body, "duplicate").boolean(message.is_duplicate);
+            message.append_routing(body);
         });
         member(body, "ack_result").or_null(self.ack.as_ref(), |value, ack| {
             value.object(|body| {

@@ -5,7 +5,7 @@ use std::{rc::Rc, sync::Arc};
 
 use queen_listener::net::requests::{RequestBudget, Reservation};
 use queen_model::{
-    kafka::headers,
+    kafka::{headers, routing::HIDDEN_WARNING},
     record::Record,
     timer::{self, TimerMessage, TimerName, TimerOp, TimerResult},
 };
@@ -129,9 +129,12 @@ impl PlannedTimers {
         member(body, "queue").text(&name.queue);
         member(body, "timerKey").text(&name.key);
         member(body, "txn").or_null(transaction_id, Value::text);
-        if let TimerResult::Scheduled { message_id, deliver_us, .. } = result {
+        if let TimerResult::Scheduled { message_id, deliver_us, is_hidden, .. } = result {
             member(body, "messageId").plain(message_id.text());
             member(body, "deliverAt").time_with_us(*deliver_us);
+            if *is_hidden {
+                member(body, "warning").text(HIDDEN_WARNING);
+            }
         }
     }
 }

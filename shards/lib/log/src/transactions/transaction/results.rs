@@ -108,6 +108,7 @@ impl<T: Copy> Log<T> {
         }
         let keys = mem::take(&mut tx.keys.results).into_iter().flatten().collect();
         self.add_routing(key, tenant, &tx.request.pushes, &mut tx.results.pushes);
+        self.add_timer_routing(tenant, &tx.request.timers.ops, &mut tx.results.timers);
         let committed = Committed { keys, ..mem::take(&mut tx.results) };
         StepResult::Answer(Answer::Transaction(TransactionOutcome::Committed(committed)))
     }
