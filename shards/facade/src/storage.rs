@@ -76,6 +76,7 @@ impl Storage for HttpStorage {
         groups::list_groups(credential: &Credential) -> Result<GroupList, Refusal>;
         groups::offsets(credential: &Credential, group: GroupId, queues: Option<Vec<QueueId>>)
             -> Result<Vec<StoredOffsets>, Refusal>;
+        groups::first_join_ms(credential: &Credential, group: GroupId) -> Result<Option<u64>, Refusal>;
         groups::take_group(credential: &Credential, takeover: Takeover) -> Result<Result<TakenGroup, Fenced>, Refusal>;
         groups::write_group(credential: &Credential, write: GroupWrite)
             -> Result<Result<GroupWritten, Fenced>, Refusal>;
@@ -121,9 +122,11 @@ impl Storage for HttpStorage {
         access::note_group(&self.0, credential, name);
     }
 
+    /// The broker checks the rights for each push.
     fn append(
         &self,
         credential: &Credential,
+        _: &Authority,
         transaction: Option<ProduceTransaction>,
         parts: Vec<ProducePart>,
         timeout: Duration,

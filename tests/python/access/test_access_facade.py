@@ -179,6 +179,20 @@ def test_a_user_without_rights_learns_nothing_and_disturbs_no_group(site, facade
     ok(member.heartbeat())
 
 
+def test_a_user_that_may_only_read_a_topic_fixes_its_mapping_and_changes_nothing_else(site, start_facade):
+    facade, key = start_facade(site.url, **SASL), site.reader()
+    ok(facade.connect(OPERATOR_KEY).create())
+
+    def configure(**options):
+        return {"queue": TOPIC, "options": {"kafkaPartitions": "ranked", **options}}
+
+    reader = Caller(site.url, key)
+    for body in configure(), configure(kafkaUsed=False), configure(kafkaUsed=True, retryLimit=9):
+        assert reader.call("POST", "/api/v1/configure", body)[0] == 403
+    ok(facade.connect(key).fetch(min_bytes=0))
+    assert site.operator.ok("POST", "/api/v1/configure", configure())["options"]["kafkaPartitions"] == "numbered"
+
+
 def test_two_users_share_a_group_and_a_topic_with_their_own_rights(site, facade):
     member, writer = Group(facade.connect(site.reader())).enter(), facade.connect(site.writer())
     watcher = Group(facade.connect(site.user("watcher", ("describe", GROUP, "group"), ("describe", TOPIC))))

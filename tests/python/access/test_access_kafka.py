@@ -3,6 +3,7 @@
 import uuid
 
 import kafka_consumer_protocol as consumer
+import kafka_shares as shares
 import pytest
 from conftest import eventually
 from kafka_batches import batch, values
@@ -28,6 +29,7 @@ from kafka_rights import (
     SETTINGS,
     TOPIC,
     TRANSACTION,
+    UNCHECKED,
     WRITE,
     AclSessions,
     Names,
@@ -106,6 +108,15 @@ def test_a_user_without_rights_learns_no_name_and_no_payload(site):
         assert "secret" not in repr(of_absent), probe.name
         assert repr(answer) == repr(of_absent).replace("absent", "secret"), probe.name
     assert site.admin.values(topic=SECRET.topic) == [b"secret-payload"]
+
+
+def test_a_request_that_names_nothing_or_is_refused_before_its_check_is_answered(site):
+    for message in UNCHECKED:
+        site.user.ask(message())
+    assert shares.call(site.user, "DescribeShareGroupOffsets", groups=[]).groups == []
+    assert shares.call(site.user, "ShareGroupDescribe", group_ids=[]).groups == []
+    assert shares.call(site.user, "ShareAcknowledge", group_id=None, member_id="a", epoch=1, topics=[]).error_code == 42
+    assert consumer.ask(site.user, consumer.encode_describe(), consumer.DESCRIBE_ANSWER).groups == []
 
 
 def test_a_refusal_names_what_is_missing_and_is_logged(site):

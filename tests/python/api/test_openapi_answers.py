@@ -52,7 +52,7 @@ def test_every_answer_is_described_and_everything_described_is_answered(start_no
     )
     description = Description(alone.get("/openapi.json"))
     api = Client(description, alone)
-    for tour in tours.kafka_records_and_groups, *SINGLE_TOURS, tours.encryption, tours.page_files:
+    for tour in tours.kafka_records_and_groups, *SINGLE_TOURS, tours.what_kafka_does_not_get, tours.encryption, tours.page_files:
         tour(api)
     tours.traces(api, count=10)
 

@@ -284,6 +284,26 @@ PROBES = [
 ]
 
 
+# Requests that name no resource, or are refused before their check.
+UNCHECKED = [
+    *(lambda api=api: request(api, topics=[]) for api in (
+        "Metadata", "Fetch", "ListOffsets", "OffsetForLeaderEpoch", "DescribeProducers", "CreateTopics", "CreatePartitions",
+        "DeleteRecords", "DeleteTopics",
+    )),
+    *(lambda api=api: request(api) for api in (
+        "DescribeConfigs", "AlterConfigs", "IncrementalAlterConfigs", "FindCoordinator", "DescribeGroups", "DeleteGroups",
+        "OffsetFetch", "DescribeTransactions",
+    )),
+    lambda: request("Produce", acks=-1),
+    lambda: produce_request({0: batch(b"a")}, acks=5),
+    lambda: fetch_request({}, session_id=7, session_epoch=7),
+    lambda: request("CreateTopics", topics=[new_topic("twice")] * 2),
+    lambda: request("DeleteTopics", topics=[{"name": "both", "topic_id": uuid.UUID(int=7)}]),
+    lambda: delete_request(uuid.UUID(int=7)),
+    lambda: request("JoinGroup", group_id="g", **JOIN_FIELDS | {"protocol_type": "\0"}),
+]
+
+
 def bits(*operations):
     """A field of authorized operations."""
     return sum(1 << operation for operation in operations)

@@ -208,6 +208,24 @@ def encryption(api):
     eventually("a key in use", lambda: api.get("/status")["encryption"]["keysInUse"])
 
 
+def what_kafka_does_not_get(api):
+    for queue, partitioner in ("hidden", "none"), ("hashed", "hash"):
+        api.post("configure", {"queue": queue, "options": {"kafkaPartitions": "numbered", "kafkaPartitioner": partitioner}})
+    schedule = {"op": "schedule", "queue": "hidden", "timerKey": "a", "delayMs": 600_000, "txn": "a", "payload": "e30="}
+    api.post("timers", {"operations": [schedule]})
+    api.post("transaction", {"timers": [schedule]})
+    push(api, "hidden", 2)
+    messages = pop(api, "hidden")
+    api.post("ack/batch", {"consumerGroup": "billing", "acknowledgments": [ack_of(message, "dlq") for message in messages]})
+    api.post(f"messages/{address(messages[0])}/retry")
+    api.post("dlq/redrive", {"queue": "hidden"})
+    query = api.post("/streams/v1/queries", {"name": "copy", "source_queue": "hidden", "config_hash": "one"})
+    cycle = {"query_id": query["query_id"], "partition_id": messages[0]["partitionId"]}
+    api.post("/streams/v1/cycle", cycle | {"push_items": [{"queue": "hidden"}, {"queue": "hashed"}]})
+    api.post("configure", {"queue": "hashed", "options": {"kafkaPartitions": "ranked"}})
+    api.get("resources/queues/hashed?view=topic")
+
+
 def transactions(api):
     api.put("kv/shop/a", {"value": 1, "forever": True})
     queue_id = api.post("configure", {"queue": "invoices"})["queueId"]

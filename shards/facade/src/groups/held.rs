@@ -36,6 +36,7 @@ pub(super) struct Held {
     pub(super) name: Arc<str>,
     /// What the coordinator has last said, with the stored protocol type if it knows none.
     pub(super) presence: RefCell<Presence>,
+    pub(super) first_join_ms: Cell<Option<u64>>,
     pub(super) commits: RefCell<LastCommits>,
     fence_version: Option<u64>,
     /// That of the group's own key when it was last seen, or 0 if there was none.
@@ -102,14 +103,15 @@ pub(crate) async fn take_group(
             Err(conflict) => return Ok(Err(Fenced(fence_in(conflict.json())))),
         }
     }
-    let presence =
-        own.and_then(|row| Group::read(&row.key, row.json())).map(|group| group.presence()).unwrap_or_default();
+    let stored = own.and_then(|row| Group::read(&row.key, row.json()));
+    let presence = stored.as_ref().map(Group::presence).unwrap_or_default();
     let generation = presence.generation.max(0);
     let executors = backend.shards.count();
     let digest_bytes = backend.config.kafka.within_limit(REMEMBERED_MAX * DIGEST_BYTES * executors) / executors;
     let held = Held {
         name: Arc::clone(&group.name),
         presence: RefCell::new(presence),
+        first_join_ms: Cell::new(stored.and_then(|group| group.first_join_ms)),
         commits: RefCell::new(LastCommits::new(Rc::clone(&backend.groups.remembered), digest_bytes / DIGEST_BYTES)),
         fence_version,
         version: Cell::new(own.map_or(0, |row| row.version)),
@@ -123,9 +125,10 @@ pub(crate) fn release_group(backend: &Backend, group: &GroupId) {
 }
 
 /// The put of a group's own key.
-pub(crate) fn put_group(name: &Arc<str>, presence: &Presence) -> Op {
+pub(crate) fn put_group(name: &Arc<str>, presence: &Presence, first_join_ms: Option<u64>) -> Op {
     let (protocol_type, generation) = (Arc::clone(&presence.protocol_type), presence.generation);
-    let group = Group { name: Arc::clone(name), protocol_type, generation, group_type: presence.group_type };
+    let group =
+        Group { name: Arc::clone(name), protocol_type, generation, group_type: presence.group_type, first_join_ms };
     Op::put(group.key(), group.value(unix_ms().unsigned_abs()))
 }
 
@@ -142,7 +145,8 @@ impl Held {
         guard: Guard,
         ops: impl IntoIterator<Item = Op>,
     ) -> Result<(), Stopped> {
-        let (version, put) = (self.version.get(), || put_group(&self.name, &self.presence.borrow()));
+        let version = self.version.get();
+        let put = || put_group(&self.name, &self.presence.borrow(), self.first_join_ms.get());
         let own = match guard {
             Guard::Renew => put().expecting(version),
             Guard::Check => Op::check(facade_keys::group_key(&self.name), version),

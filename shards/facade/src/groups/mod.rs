@@ -26,7 +26,7 @@ use self::held::Held;
 pub(crate) use self::{
     held::{put_group, release_group, take_group},
     idle::idle_groups,
-    read::{group, has_live_members, list_groups, offsets},
+    read::{first_join_ms, group, has_live_members, list_groups, offsets},
     write::{delete_group, name_offsets, write_group, write_with_group},
 };
 

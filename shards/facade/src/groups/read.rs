@@ -127,6 +127,16 @@ pub(crate) async fn group(backend: &Backend, credential: &Credential, name: &str
     })
 }
 
+/// That of the group's own key. A join at a listener does not count here.
+pub(crate) async fn first_join_ms(
+    backend: &Backend,
+    credential: &Credential,
+    group: GroupId,
+) -> Result<Option<u64>, Refusal> {
+    let row = keys::get(backend, credential, &facade_keys::group_key(&group.name)).await?;
+    Ok(row.and_then(|row| Group::read(&row.key, row.json())?.first_join_ms))
+}
+
 /// Only a listener's members count: a facade's are known to the coordinator here, or left from a process that has died.
 /// Queen shows a listener's presence if that has members, and otherwise the one in the live key.
 pub(crate) async fn has_live_members(

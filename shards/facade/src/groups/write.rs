@@ -108,6 +108,9 @@ fn note_presence(held: &Held, mut presence: Presence) {
     if presence.generation != last.generation {
         held.commits.borrow_mut().clear();
     }
+    if presence.members > 0 && held.first_join_ms.get().is_none() {
+        held.first_join_ms.set(Some(unix_ms().unsigned_abs()));
+    }
     *last = presence;
 }
 

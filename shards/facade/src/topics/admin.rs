@@ -9,7 +9,7 @@ use queen_model::{
         request::{TopicRow, index_of},
         topic_json::{KafkaOptions, PartitionSizes, id_text},
     },
-    options::{Change, Indexing, OptionsPatch, QueueOptions, TopicPatch},
+    options::{Change, Indexing, Occasion, OptionsPatch, QueueOptions, TopicPatch},
     retention::{RecordDeletion, StartChange},
     row::QueueRow,
 };
@@ -40,7 +40,7 @@ fn options_of(patch: &OptionsPatch) -> Map<String, Value> {
             Change::Set(value) => Some(value.into()),
         }
     }
-    let TopicPatch { partitions, first_partitions, configs, indexing, .. } = &patch.topic;
+    let TopicPatch { partitions, first_partitions, configs, indexing, occasion, .. } = &patch.topic;
     let configs: Map<_, _> = configs.iter().map(|(name, value)| (name.clone(), json!(value))).collect();
     let options = [
         ("leaseTime", change(patch.lease_s)),
@@ -51,6 +51,7 @@ fn options_of(patch: &OptionsPatch) -> Map<String, Value> {
         ("kafkaWidth", partitions.map(Value::from)),
         ("kafkaFirstWidth", first_partitions.map(Value::from)),
         ("kafkaPartitions", indexing.map(|indexing| json!(indexing))),
+        ("kafkaUsed", indexing.map(|_| json!(*occasion == Occasion::Use))),
         ("kafkaConfigs", (!configs.is_empty()).then(|| configs.into())),
     ];
     options.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
@@ -82,7 +83,7 @@ pub(crate) async fn create_topic(
         retention_enabled: Change::Set(options.retention_enabled),
         retention_s: Change::Set(options.retention_s),
         retention_bytes: Change::Set(options.retention_bytes),
-        topic: TopicPatch { partitions, configs, indexing, ..TopicPatch::default() },
+        topic: TopicPatch { partitions, configs, indexing, occasion: Occasion::Look, ..TopicPatch::default() },
         ..OptionsPatch::default()
     };
     let Some(created) = configure(backend, credential, name, &patch, json!({"ifAbsent": true})).await? else {

@@ -179,7 +179,8 @@ impl OwnEntries {
         let names = BTreeSet::from_iter(counting.iter().map(|key| &offsets[key].group));
         let put_group = |name: &Arc<str>| {
             let stored = find(group_key(name)).and_then(|row| Group::read(&row.key, row.json()));
-            groups::put_group(name, &stored.map(|group| group.presence()).unwrap_or_default())
+            let presence = stored.as_ref().map(Group::presence).unwrap_or_default();
+            groups::put_group(name, &presence, stored.and_then(|group| group.first_join_ms))
         };
         let now_ms = unix_ms().unsigned_abs();
         let puts = counting.iter().map(|key| Op::put(key.clone(), offsets[key].value(now_ms)));

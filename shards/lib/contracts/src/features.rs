@@ -41,11 +41,14 @@ pub enum Feature {
     Streams,
     /// Leases per message, and Kafka's share groups. An older broker would deliver their leased and completed messages again.
     SharedLeases,
+    /// `kafkaPartitions` may change until a Kafka client uses the topic. An older broker would not note that use, and would
+    /// show the topic's old id.
+    KafkaRemapping,
 }
 
 impl Feature {
     /// All features that this broker knows, oldest first.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::KafkaTransactions,
         Self::BodiesApart,
         Self::Timers,
@@ -60,6 +63,7 @@ impl Feature {
         Self::TimerHeaders,
         Self::Streams,
         Self::SharedLeases,
+        Self::KafkaRemapping,
     ];
 
     /// Its name in the store, in settings and in the API.
@@ -80,6 +84,7 @@ impl Feature {
             Self::TimerHeaders => "timer-headers",
             Self::Streams => "streams",
             Self::SharedLeases => "shared-leases",
+            Self::KafkaRemapping => "kafka-remapping",
         }
     }
 
@@ -101,6 +106,7 @@ impl Feature {
             Self::TimerHeaders => "Timers keep their headers",
             Self::Streams => "The streams of the published clients",
             Self::SharedLeases => "Queues take the option leaseMode, and Kafka clients get share groups",
+            Self::KafkaRemapping => "kafkaPartitions can be changed until a Kafka client uses the topic",
         }
     }
 
@@ -119,7 +125,8 @@ impl Feature {
             | Self::GroupRedrive
             | Self::TimerHeaders
             | Self::Streams
-            | Self::SharedLeases => false,
+            | Self::SharedLeases
+            | Self::KafkaRemapping => false,
             Self::BodiesApart | Self::Journal => true,
         }
     }

@@ -85,6 +85,18 @@ impl Needs {
         found.map_or(Operation::All, |(_, operation)| *operation)
     }
 
+    /// Whether the request needs rights on resources of this type.
+    #[must_use]
+    pub fn has(self, resource_type: ResourceType) -> bool {
+        self.operations.iter().any(|(listed, _)| *listed == resource_type)
+    }
+
+    /// Whether the request needs no right at all.
+    #[must_use]
+    pub fn is_free(self) -> bool {
+        self.operations.is_empty()
+    }
+
     /// The type of resource that the request is mainly about.
     #[must_use]
     pub fn resource_type(self) -> ResourceType {
@@ -148,7 +160,7 @@ mod tests {
 
     #[test]
     fn only_logging_in_and_finding_the_brokers_need_no_operation() {
-        let free = Api::ALL.iter().copied().filter(|api| Needs::of(*api).operations.is_empty());
+        let free = Api::ALL.iter().copied().filter(|api| Needs::of(*api).is_free());
         assert!(free.eq([Api::SaslHandshake, Api::ApiVersions, Api::SaslAuthenticate, Api::DescribeCluster]));
     }
 

@@ -12,6 +12,7 @@ use queen_model::{
         request::{Head, PartitionKey, TopicPartition, TopicRow, TopicUpdate, Watermarks},
     },
     options::{Indexing, TopicOptions},
+    row::QueueRow,
 };
 use queen_wire::kafka::{ErrorCode, Uuid};
 
@@ -45,10 +46,29 @@ pub fn check_name(name: &str) -> Result<(), KafkaError> {
     Err(KafkaError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, format_args!("Topic name is invalid: {fault}")))
 }
 
-/// The topic id of a queue.
+/// The byte of a UUID whose upper half is its version, which is 7 in the id of every queue.
+const VERSION_BYTE: usize = 6;
+
+/// An id as Kafka's messages have it. That of a new queue is its topic id.
 #[must_use]
-pub fn topic_id(queue: QueueId) -> Uuid {
-    Uuid(u128::from_be_bytes(queue.0))
+pub fn as_topic_id(id: id::Uuid) -> Uuid {
+    Uuid(u128::from_be_bytes(id.0))
+}
+
+/// The topic id of a queue. A remapping changes only the UUID's version, so [`queue_id`] needs no table. After 16 of
+/// them, the first id comes again.
+#[must_use]
+pub fn topic_id(queue: &QueueRow) -> Uuid {
+    let mut id = queue.id;
+    id.0[VERSION_BYTE] ^= (queue.options.topic.remappings as u8) << 4;
+    as_topic_id(id)
+}
+
+/// The queue that has or had a topic id.
+#[must_use]
+pub fn queue_id(mut topic: id::Uuid) -> QueueId {
+    topic.0[VERSION_BYTE] = 0x70 | topic.0[VERSION_BYTE] & 0x0f;
+    topic
 }
 
 /// How a request refers to a topic.
@@ -56,8 +76,8 @@ pub fn topic_id(queue: QueueId) -> Uuid {
 pub enum TopicRef {
     /// By name.
     Name(Arc<str>),
-    /// By id, in newer versions.
-    Id(QueueId),
+    /// By [id](topic_id), in newer versions.
+    Id(id::Uuid),
 }
 
 impl TopicRef {
@@ -72,8 +92,23 @@ impl TopicRef {
     pub fn fields(&self) -> (&str, Uuid) {
         match self {
             Self::Name(name) => (name, Uuid::ZERO),
-            Self::Id(id) => ("", topic_id(*id)),
+            Self::Id(id) => ("", as_topic_id(*id)),
         }
+    }
+
+    /// The same with the id of its queue.
+    #[must_use]
+    pub fn of_queue(&self) -> Self {
+        match self {
+            Self::Name(_) => self.clone(),
+            Self::Id(id) => Self::Id(queue_id(*id)),
+        }
+    }
+
+    /// Whether it is an id that its queue has had before a remapping.
+    #[must_use]
+    pub fn is_outdated(&self, queue: &QueueRow) -> bool {
+        matches!(self, Self::Id(id) if as_topic_id(*id) != topic_id(queue))
     }
 
     /// The code that says that there is no such topic.
@@ -303,6 +338,14 @@ impl Topic {
             Ordering::Greater => Err(ErrorCode::UNKNOWN_LEADER_EPOCH),
             Ordering::Less | Ordering::Equal => Ok(()),
         }
+    }
+
+    /// The epoch of a partition's log for a leader epoch that a client names. Records have the log's epochs, so those that
+    /// remappings have added on top stand for its current one.
+    #[must_use]
+    pub fn log_epoch(&self, index: u32, epoch: i32) -> i32 {
+        let current = self.row.leader_epochs.get(&index).copied().unwrap_or(0);
+        if epoch <= self.row.leader_epoch(index) { epoch.min(current) } else { epoch }
     }
 
     /// The write that commits an offset in a partition, or deletes it.

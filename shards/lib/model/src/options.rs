@@ -95,8 +95,15 @@ pub struct TopicOptions {
     pub partitions: Option<u32>,
     /// The topic configs that were set, by Kafka's names.
     pub configs: BTreeMap<String, String>,
-    /// How its partitions get their indexes. Once set, it never changes.
+    /// How its partitions get their indexes. It only changes while the topic is unused.
     pub indexing: Option<Indexing>,
+    /// Whether it has an indexing on which no Kafka client relies yet. This and the next are only stored while the store
+    /// has the feature for them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_unused: bool,
+    /// How often its indexing has changed after clients may have seen it. Its topic id and leader epochs follow from that.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub remappings: u32,
     /// Whether HTTP's consumers get the values of Kafka's records instead of envelopes.
     pub plain_payloads: bool,
     /// Whether a push to a partition whose name is no number is [hashed](crate::kafka::routing) onto a numbered one.
@@ -111,7 +118,17 @@ pub struct TopicOptions {
     pub is_from_earlier_release: bool,
 }
 
+pub(crate) fn is_zero(count: &u32) -> bool {
+    *count == 0
+}
+
 impl TopicOptions {
+    /// Whether its indexing can no longer change.
+    #[must_use]
+    pub fn has_fixed_indexing(&self) -> bool {
+        self.indexing.is_some() && !self.is_unused
+    }
+
     /// Whether its cleanup policy allows records to be deleted. The default does.
     #[must_use]
     pub fn allows_deletion(&self) -> bool {
@@ -129,6 +146,21 @@ pub enum Indexing {
     Ranked,
 }
 
+/// Why a patch has an indexing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Occasion {
+    /// A Kafka client produces, fetches, commits or joins. The queue keeps its indexing if it has one, and for good.
+    #[default]
+    Use,
+    /// A Kafka client only looks. The queue keeps its indexing if it has one.
+    Look,
+    /// Somebody chooses it, which counts unless it is fixed.
+    Choice {
+        /// What lists of topics show for the queue, if that is known.
+        listed: Option<Indexing>,
+    },
+}
+
 /// Changes of [`TopicOptions`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopicPatch {
@@ -140,8 +172,10 @@ pub struct TopicPatch {
     pub first_partitions: Option<u32>,
     /// Configs to set, or with `None` to remove.
     pub configs: Vec<(String, Option<String>)>,
-    /// `kafkaPartitions`, unless the queue has a value.
+    /// `kafkaPartitions`
     pub indexing: Option<Indexing>,
+    /// What that does to a queue that has one.
+    pub occasion: Occasion,
     /// `kafkaPayload`
     pub plain_payloads: Change<bool>,
     /// `kafkaPartitioner`
@@ -156,8 +190,18 @@ impl From<TopicPatch> for OptionsPatch {
 
 impl TopicPatch {
     fn apply(self, topic: &mut TopicOptions) {
+        if let Some(wanted) = self.indexing.filter(|_| !topic.has_fixed_indexing()) {
+            let (indexing, listed) = match self.occasion {
+                Occasion::Choice { listed } => (wanted, listed),
+                Occasion::Use | Occasion::Look => (topic.indexing.unwrap_or(wanted), None),
+            };
+            // A queue gets its width when it is first shown as numbered.
+            let shown = topic.indexing.or(listed).or(topic.partitions.map(|_| Indexing::Numbered));
+            topic.is_unused = self.occasion != Occasion::Use;
+            topic.remappings += u32::from(topic.is_unused && shown.is_some_and(|shown| shown != indexing));
+            topic.indexing = Some(indexing);
+        }
         topic.partitions = topic.partitions.or(self.first_partitions).max(self.partitions);
-        topic.indexing = topic.indexing.or(self.indexing);
         self.plain_payloads.apply(&mut topic.plain_payloads, false);
         self.hashes_names.apply(&mut topic.hashes_names, false);
         for (name, value) in self.configs {

@@ -67,7 +67,7 @@ impl Server {
             Job::Read(read @ R::ReadState(_)) if read.size() == Size::Page => next_loader(),
             Job::Maintenance(M::ListQueuesLike(_)) => &self.loaders[0],
             Job::Log(Work::Admin(Admin::KafkaGroups(_)))
-            | Job::Read(R::HasSnapshot(_) | R::GetCommitted(_))
+            | Job::Read(R::HasSnapshot(_) | R::GetCommitted(_) | R::GetFirstJoin(_))
             | Job::Write(W::TakeGroup(_)) => &self.kafka_groups,
             Job::Write(W::RenewNode(_) | W::RemoveNode(_) | W::RenewSeal(_) | W::RegisterSeal(_)) => &self.registry,
             // A revocation must not wait behind retention or a list.

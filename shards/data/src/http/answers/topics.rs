@@ -5,7 +5,7 @@ use super::{
     queues::{ID_AND_NAMES, KAFKA_PAYLOAD, RETENTION, TOPIC_OPTIONS},
     shape::{
         Entry::{self, AllOf},
-        Kind::{self, Any, Boolean, Count, Either, Integer, List, Map, Object, OrNull, Text, Time, Uuid, Word},
+        Kind::{self, Any, Boolean, Count, Either, Integer, Is, List, Map, Object, OrNull, Text, Time, Uuid, Word},
         always, maybe, shape,
     },
 };
@@ -17,6 +17,12 @@ const OPTIONS: Kind = shape(
     "The options that Kafka's clients can see or change. `ifOptions` has this form.",
     &[
         AllOf(TOPIC_OPTIONS),
+        maybe("kafkaUsed", Is(false), "There if `kafkaPartitions` is set, and can still be changed."),
+        maybe(
+            "kafkaRemappings",
+            Count,
+            "If not 0: how often that has changed, each time with a new topic id and epoch.",
+        ),
         KAFKA_PAYLOAD,
         AllOf(RETENTION),
         always("retentionBytes", Integer, "The size limit of each partition; 0 is none."),

@@ -17,8 +17,8 @@ use queen_model::{
     id::QueueId,
     kafka::topic_json::KafkaOptions,
     options::{
-        Change, DIRECT_WRITES, Indexing, OptionsPatch, QueueOptions, SLA, TopicOptions, TopicPatch, WRITE_CACHING,
-        namespace_and_task,
+        Change, DIRECT_WRITES, Indexing, Occasion, OptionsPatch, QueueOptions, SLA, TopicOptions, TopicPatch,
+        WRITE_CACHING, namespace_and_task,
     },
     request::{Answer, Failure, Request},
     row::QueueRow,
@@ -44,6 +44,9 @@ const ATTEMPTS_MAX: usize = 16;
 /// The pause before a queue is read again that another call may be creating.
 const CREATION_PAUSE: Duration = Duration::from_millis(100);
 
+/// The occasion of a `kafkaPartitions` that comes without `kafkaUsed`.
+const CHOICE: Occasion = Occasion::Choice { listed: None };
+
 /// What the response to a configuration needs from the request.
 pub(super) struct ConfigurePlan {
     asked: Box<OptionsPatch>,
@@ -67,7 +70,11 @@ impl Edge {
         let configure = parse_configure(call.request.body, call).map_err(ApiError::bad_request)?;
         let (tenant, queue, if_absent) = (call.tenant, Arc::from(&*configure.queue), configure.conditions.if_absent);
         let id = parse_optional_id("ifQueueId", configure.conditions.queue_id.as_deref())?;
+        let names_use = configure.switches.iter().any(|(switch, _)| *switch == Switch::KafkaUsed);
         let mut patch = Box::new(patch(configure)?);
+        if names_use && patch.topic.indexing.is_none() {
+            call.value_ignored("kafkaPartitions", "null", "kafkaUsed needs it");
+        }
         let plan = ConfigurePlan {
             asked: patch.clone(),
             broker: self.option_support(),
@@ -88,10 +95,17 @@ impl Edge {
             change.clone()?;
         }
         let may = |operation| call.guard.allows(operation, Resource::Topic(&queue));
-        // Another indexing than that of the partitions' names would hide or renumber them for good.
+        // Another indexing than that of the partitions' names would hide or renumber them.
         let follows_names = patch.topic.indexing.is_some() && !may(Operation::Alter);
+        patch.topic.occasion = match patch.topic.occasion {
+            _ if !plan.may_remap => Occasion::Use,
+            Occasion::Choice { .. } if follows_names => Occasion::Look,
+            occasion => occasion,
+        };
+        // Lists show a queue as ranked by its partitions' names, and store nothing.
+        let may_unrank = (patch.topic.indexing, patch.topic.occasion) == (Some(Indexing::Numbered), CHOICE);
         let may_describe = plan.shows_options || may(Operation::Describe);
-        let needs_row = is_conditional || follows_names || !patch.topic.configs.is_empty();
+        let needs_row = is_conditional || follows_names || may_unrank || !patch.topic.configs.is_empty();
         if !if_absent && !needs_row && may_create && change.is_ok() {
             return self.serve_from_store(call, Request::Configure { tenant, queue, patch }, Plan::Configure(plan));
         }
@@ -104,9 +118,16 @@ impl Edge {
                         .await?
                 }
                 Ok(()) => {
-                    if follows_names && let Some(row) = edge.queue_row(tenant, &queue, id).await? {
+                    if (follows_names || may_unrank)
+                        && let Some(row) = edge.queue_row(tenant, &queue, id).await?
+                    {
                         let topics = edge.query(ListTopics { tenant, id: Some(row.id) }).await?;
-                        patch.topic.indexing = topics.first().map(|topic| topic.indexing());
+                        let listed = topics.first().map(|topic| topic.indexing());
+                        if follows_names {
+                            patch.topic.indexing = listed;
+                        } else {
+                            patch.topic.occasion = Occasion::Choice { listed };
+                        }
                     }
                     edge.change_queue(tenant, queue, id, &patch, may_create).await?
                 }
@@ -129,6 +150,7 @@ impl Edge {
         Broker {
             has_job_options: self.node.config.has_job_options,
             encrypts: self.node.config.has_encryption_key && self.has_feature(Feature::Encryption),
+            may_remap: self.has_feature(Feature::KafkaRemapping),
             direct_writes_obstacle: self.direct_writes_obstacle(),
         }
     }
@@ -251,14 +273,19 @@ fn append_identity(body: &mut Vec<u8>, row: &QueueRow, (namespace, task): (&str,
 
 /// Checks that the caller may apply a patch to a queue that exists.
 fn check_change(guard: &Guard, queue: &str, patch: &OptionsPatch) -> Result<(), ApiError> {
-    let TopicPatch { partitions, first_partitions, indexing, ref based_on, .. } = patch.topic;
+    let TopicPatch { partitions, first_partitions, indexing, occasion, ref based_on, .. } = patch.topic;
+    // A facade notes that its consumer uses the topic.
+    let is_use = indexing.is_some() && *patch == TopicPatch { indexing, ..TopicPatch::default() }.into();
+    if is_use && guard.check(Operation::Read, Resource::Topic(queue)).is_ok() {
+        return Ok(());
+    }
     if partitions.is_some() || first_partitions.is_some() || indexing.is_some() {
         // A facade stores the first width for its producer, who could also add partitions by pushing to them.
         if partitions.is_some() || !guard.allows(Operation::Write, Resource::Topic(queue)) {
             guard.check(Operation::Alter, Resource::Topic(queue))?;
         }
-        let width =
-            TopicPatch { partitions, first_partitions, indexing, based_on: based_on.clone(), ..TopicPatch::default() };
+        let based_on = based_on.clone();
+        let width = TopicPatch { partitions, first_partitions, indexing, occasion, based_on, ..TopicPatch::default() };
         if *patch == width.into() {
             return Ok(());
         }
@@ -333,6 +360,9 @@ fn patch(configure: durable::Configure<'_>) -> Result<OptionsPatch, ApiError> {
     for (number, given) in configure.numbers {
         set_number(&mut patch, number, given);
     }
+    if patch.topic.indexing.is_some() {
+        patch.topic.occasion = CHOICE;
+    }
     for (switch, given) in configure.switches {
         set_switch(&mut patch, switch, given);
     }
@@ -394,6 +424,12 @@ fn set_switch(patch: &mut OptionsPatch, switch: Switch, given: Given<bool>) {
         // These come last, so they win over `kafkaConfigs`.
         Switch::WriteCaching => return patch.topic.configs.push(as_config(WRITE_CACHING)),
         Switch::DirectWrites => return patch.topic.configs.push(as_config(DIRECT_WRITES)),
+        Switch::KafkaUsed => {
+            if let (Given::Value(is_used), Some(_)) = (given, patch.topic.indexing) {
+                patch.topic.occasion = if is_used { Occasion::Use } else { Occasion::Look };
+            }
+            return;
+        }
         Switch::DeadLetterQueue => &mut patch.dead_letter_queue,
         Switch::DlqAfterMaxRetries => &mut patch.dlq_after_max_retries,
         Switch::EncryptionEnabled => &mut patch.encryption_enabled,

@@ -15,6 +15,7 @@ use queen_wire::json::write::member;
 pub(super) struct Broker {
     pub(super) has_job_options: bool,
     pub(super) encrypts: bool,
+    pub(super) may_remap: bool,
     pub(super) direct_writes_obstacle: Option<&'static str>,
 }
 
@@ -126,6 +127,7 @@ fn reasons(asked: &OptionsPatch, now: &QueueOptions, broker: Broker) -> Vec<(&'s
     let (topic, keeps_letters) = (&asked.topic, now.keeps_dead_letters());
     let names_routing = topic.hashes_names == Change::Set(true) || topic.indexing.is_some();
     let is_ranked = now.topic.indexing == Some(Indexing::Ranked);
+    let is_fixed = topic.indexing.is_some() && topic.indexing != now.topic.indexing;
     // Of several reasons for one option, the first counts.
     let cases = [
         ("ttl", is_set(asked.ttl_s), "it has no effect; maxWaitTimeSeconds expires messages"),
@@ -171,7 +173,13 @@ fn reasons(asked: &OptionsPatch, now: &QueueOptions, broker: Broker) -> Vec<(&'s
         ),
         ("kafkaWidth", topic.partitions.is_some() && is_ranked, "a ranked topic grows by pushes to new partitions"),
         ("kafkaWidth", topic.partitions.is_some() && topic.partitions != now.topic.partitions, "it is higher already"),
-        ("kafkaPartitions", topic.indexing.is_some() && topic.indexing != now.topic.indexing, "it can be set once"),
+        (
+            "kafkaPartitions",
+            is_fixed && !broker.may_remap,
+            "it can be set once without the store feature kafka-remapping",
+        ),
+        ("kafkaPartitions", is_fixed && now.topic.is_unused, "a change needs Alter"),
+        ("kafkaPartitions", is_fixed, "Kafka's clients may have used the topic"),
         ("kafkaPartitioner", names_routing && now.topic.hashes_names && is_ranked, "a ranked topic does not hash"),
     ];
     let mut found: Vec<_> =

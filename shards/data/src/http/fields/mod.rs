@@ -643,7 +643,12 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
                 "kafkaPartitions",
                 Word(&["numbered", "ranked"]),
                 "Whether Kafka's partition n is the partition named n (`numbered`), or the queue's n-th partition \
-                 (`ranked`). It can be set once.",
+                 (`ranked`). It can be changed until a Kafka client uses the topic.",
+            ),
+            field(
+                "kafkaUsed",
+                Boolean,
+                "For facades: `kafkaPartitions` only counts if the queue has none. With true, it can no longer be changed.",
             ),
             field(
                 "kafkaPartitioner",

@@ -235,9 +235,9 @@ routes! {
     /// Creates a queue, or changes its options.
     DurableConfigure "durable_configure" Durable Post ["/api/v1/configure"], body DURABLE_CONFIGURE,
         => durable_configure(call), role ReadWrite, audit Line, quota No,
-        rights [AnyOf(&[Queue(Create), Queue(AlterConfigs), Queue(Alter), Queue(Write)])]
+        rights [AnyOf(&[Queue(Create), Queue(AlterConfigs), Queue(Alter), Queue(Write), Queue(Read)])]
         as "Create on a new queue, or if nothing changes; otherwise AlterConfigs, Alter to change its Kafka \
-             partition count, or Write to set the first one",
+             partition count, Write to set the first one, or Read for `kafkaUsed`",
         answer Json(&queues::CONFIGURED), 200 r#"{"configured":true,"queueId":"01a22c71-875d-7a41-8c0e-3f1b6d2a9e57","queue":"orders","namespace":"","task":"","partitionId":null,"storage":"segments","options":{"leaseTime":300,"retryLimit":3,"delayedProcessing":0,"windowBuffer":0,"minPopWaitTime":0,"dedupWindowSeconds":3600,"retentionSeconds":0,"completedRetentionSeconds":0,"maxWaitTimeSeconds":0,"priority":0,"ttl":3600,"maxSize":0,"retryDelay":1000,"retentionSinkHoldMaxSeconds":0,"deadLetterQueue":true,"dlqAfterMaxRetries":true,"encryptionEnabled":false,"retentionEnabled":false,"retentionSinkHold":false}}"#;
     /// Describes a queue.
     DurableQueue "durable_queue" Durable Read ["/api/v1/resources/queues/:queue"], query DURABLE_QUEUE,

@@ -253,6 +253,7 @@ mod tests {
                 tenant: ".".into(),
                 topic: "t".into(),
                 publisher: publisher.map(Into::into),
+                may_write: true,
                 may_create: true,
                 quota: None,
                 link: LinkId(1),

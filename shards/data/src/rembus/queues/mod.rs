@@ -226,9 +226,17 @@ impl Rembus {
         }
     }
 
-    /// The router has checked the rights of publications, and their links have paid the client quota by pausing.
-    fn admit(&self, tenant: TenantId, write: Write) -> Result<Admission, ApiError> {
-        self.shard.admit(Writer::without_quota(tenant), write, || Ok(()))
+    /// Takes publications through the gate. Their links have paid the client quota by pausing.
+    fn admit<'s>(
+        &self,
+        tenant: TenantId,
+        write: Write,
+        submissions: impl IntoIterator<Item = &'s Submission>,
+    ) -> Result<Admission, ApiError> {
+        self.shard.admit(Writer::without_quota(tenant), write, || {
+            let Some(refused) = submissions.into_iter().find(|submission| !submission.may_write) else { return Ok(()) };
+            Err(queen_auth::Forbidden(format!("a publisher needs Write on Topic {:?}", refused.topic)).into())
+        })
     }
 
     /// Whether a link leads to a member of this cluster.
@@ -250,7 +258,8 @@ impl Rembus {
             && !(is_declared && self.leads_to_member(submission.link))
         {
             // It does not count for the tenant's rate: a publisher that wants no ack could not learn of that refusal.
-            let is_queued = match self.admit(tenant, Write::Ephemeral { messages: 0, by_operator: false }) {
+            let is_queued = match self.admit(tenant, Write::Ephemeral { messages: 0, by_operator: false }, [submission])
+            {
                 Ok(admission) => self.push(admission, tenant, submission).await,
                 Err(error) => {
                     self.lost(DropReason::Store, NOT_PUSHED, &submission.topic, error);
@@ -400,7 +409,8 @@ impl Rembus {
             topics.insert(topic, submissions);
         }
         let mut names = parts.iter().map(|part| (tenant, Arc::clone(&part.queue))).collect::<Vec<_>>();
-        let outcome = match self.admit(tenant, Write::Durable(DurableWrite::of_pushes(&parts))) {
+        let write = Write::Durable(DurableWrite::of_pushes(&parts));
+        let outcome = match self.admit(tenant, write, topics.values().flatten()) {
             Ok(admission) => {
                 let request = Request::Push(PushRequest { tenant, parts });
                 match self.shard.store.request_write(admission, request).await {

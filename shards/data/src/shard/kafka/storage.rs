@@ -1,6 +1,6 @@
 //! Kafka's storage in the broker: each call is a request over the lane to the store role. The operators' switches and
-//! the tenants' limits are applied here. Of a credential only the tenant matters, because the listener has checked the
-//! client's rights.
+//! the tenants' limits are applied here. Of a credential only the tenant matters, because the listener checks the
+//! client's rights. For records, the gate asks for them too.
 
 use std::{borrow::Cow, collections::HashMap, fmt, ops::Deref, rc::Rc, sync::Arc, time::Duration};
 
@@ -12,8 +12,8 @@ use queen_contracts::{
     queries::{
         Output, Query,
         reads::{
-            FindSegmentAt, GetQueueRow, HasSnapshot, ListGroups, ListIdle, ListPartitionBytes, ListPositions,
-            ListTopics, ListUnattended,
+            FindSegmentAt, GetFirstJoin, GetQueueRow, HasSnapshot, ListGroups, ListIdle, ListPartitionBytes,
+            ListPositions, ListTopics, ListUnattended,
         },
         writes::{RemoveNode, RenewNode, TakeGroup},
     },
@@ -22,9 +22,12 @@ use queen_contracts::{
 use queen_ids::TenantId;
 use queen_kafka::topic::StoredOffsets;
 use queen_listener::{
-    kafka::storage::{
-        Appended, Backlog, Bearer, Cause, Credential, Debt, Fenced, GroupConfigs, GroupList, GroupWritten, Login,
-        PerPartition, Refusal, Scope, Staging, Storage, TimedOffset, TopicList, TopicResult,
+    kafka::{
+        Authority,
+        storage::{
+            Appended, Backlog, Bearer, Cause, Credential, Debt, Fenced, GroupConfigs, GroupList, GroupWritten, Login,
+            PerPartition, Refusal, Scope, Staging, Storage, TimedOffset, TopicList, TopicResult,
+        },
     },
     net::shared_reads::SharedReads,
 };
@@ -47,7 +50,7 @@ use queen_model::{
         },
     },
     key::{KeyName, KeyOp, KeyResult},
-    options::{Indexing, OptionsPatch, QueueOptions},
+    options::{Indexing, Occasion, OptionsPatch, QueueOptions},
     request::{Answer, Failure, Request},
     retention::{RecordDeletion, StartChange},
     row::QueueRow,
@@ -91,6 +94,11 @@ impl StoreRole {
 
     async fn query<Q: Query<Class: Into<StoreAsk>>>(&self, query: Q) -> Result<Q::Output, Refusal> {
         self.shard.store.query(query).await.map_err(refusal)
+    }
+
+    /// Whether the indexing of a topic may stay open until it is used.
+    async fn may_remap(&self) -> Result<bool, Refusal> {
+        self.shard.confirm_feature(Feature::KafkaRemapping).await.ok_or(UNAVAILABLE)
     }
 
     async fn ask_for_topic(&self, request: TopicRequest) -> Result<Option<TopicUpdate>, Refusal> {
@@ -147,15 +155,21 @@ impl Storage for StoreRole {
         &self,
         credential: &Credential,
         name: &str,
-        options: QueueOptions,
+        mut options: QueueOptions,
     ) -> Result<Option<QueueId>, Refusal> {
         let tenant = credential.tenant;
         self.shard.check_durable_storage(tenant, 0).map_err(not_admitted)?;
+        if !self.may_remap().await? {
+            Arc::make_mut(&mut options.topic).is_unused = false;
+        }
         let request = Request::CreateTopic { tenant, name: name.into(), options: options.into() };
         Ok(payload_of!(Answer::TopicCreated, self.ask(request).await?))
     }
 
-    async fn configure_topic(&self, _: &Credential, queue: QueueRow, patch: OptionsPatch) -> Result<bool, Refusal> {
+    async fn configure_topic(&self, _: &Credential, queue: QueueRow, mut patch: OptionsPatch) -> Result<bool, Refusal> {
+        if patch.topic.occasion != Occasion::Use && !self.may_remap().await? {
+            patch.topic.occasion = Occasion::Use;
+        }
         let answer = self.ask(Request::ConfigureTopic(queue.into(), patch.into())).await?;
         Ok(matches!(answer, Answer::Configured(_)))
     }
@@ -216,14 +230,17 @@ impl Storage for StoreRole {
     fn append(
         &self,
         credential: &Credential,
+        authority: &Authority,
         transaction: Option<ProduceTransaction>,
         parts: Vec<ProducePart>,
         _: Duration,
     ) -> Result<impl Future<Output = Result<Appended, Refusal>> + use<>, Refusal> {
         let (shard, tenant) = (&self.shard, credential.tenant);
-        // The listener has checked the rights, and has paid the rates by pausing.
+        // The listener has paid the rates by pausing.
         let write = DurableWrite { pushed_bytes: Some(DurableUsage::of_batches(&parts).bytes), ..Default::default() };
-        let admitted = shard.admit(Writer::without_quota(tenant), Write::Durable(write), || Ok(()));
+        let admitted = shard.admit(Writer::without_quota(tenant), Write::Durable(write), || {
+            Ok(authority.check_append(transaction.as_ref(), &parts)?)
+        });
         let admission = admitted.map_err(not_admitted)?;
         let answer =
             shard.store.request_write(admission, Request::Produce(ProduceRequest { tenant, transaction, parts }));
@@ -292,6 +309,10 @@ impl Storage for StoreRole {
             }
             other => mismatch(other),
         }
+    }
+
+    async fn first_join_ms(&self, _: &Credential, group: GroupId) -> Result<Option<u64>, Refusal> {
+        self.query(GetFirstJoin { group }).await
     }
 
     async fn unstable_offsets(&self, _: &Credential, group: GroupId) -> Result<UnstableOffsets, Refusal> {

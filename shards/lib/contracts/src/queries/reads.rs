@@ -109,6 +109,8 @@ crate::queries! {
     HasSnapshot { group: GroupId } -> bool as Size::Small;
     /// That snapshot, or nothing.
     GetSnapshot { group: GroupId } -> Vec<u8> as Size::Large;
+    /// When a Kafka group first had a member, at a listener or a facade, in milliseconds since 1970.
+    GetFirstJoin { group: GroupId } -> Option<u64> as Size::Small;
     /// A tenant's groups by name, at most 100,000, or the one with this name. Those of HTTP's clients have no presence.
     ListGroups { tenant: TenantId, name: Option<Arc<str>> }
         -> Vec<(Arc<str>, Option<Presence>)> as if name.is_some() { Size::Small } else { Size::List };

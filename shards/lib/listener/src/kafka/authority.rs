@@ -2,7 +2,10 @@
 
 use std::{pin::Pin, rc::Rc};
 
-use queen_auth::{Access, Operation, Principal, Resource};
+use queen_auth::{Access, Forbidden, Operation, Principal, Resource};
+use queen_kafka::access::Needs;
+use queen_model::kafka::{request::ProducePart, transactions::ProduceTransaction};
+use queen_wire::kafka::Api;
 
 use super::{
     pacing,
@@ -25,6 +28,26 @@ pub enum Authority {
 }
 
 impl Authority {
+    /// Checks that the client may append these batches now. Only [users](Self::Users) have rights that storage can ask for.
+    ///
+    /// # Errors
+    /// The first right that it lacks.
+    pub fn check_append(
+        &self,
+        transaction: Option<&ProduceTransaction>,
+        parts: &[ProducePart],
+    ) -> Result<(), Forbidden> {
+        let (Self::Users(principal), needs) = (self, Needs::of(Api::Produce)) else { return Ok(()) };
+        resources_of(transaction, parts).try_for_each(|resource| {
+            let operation = needs.operation(resource.resource_type());
+            // Only the first of these two uses the shard's recent verdicts.
+            if principal.allows(needs.access, operation, resource) {
+                return Ok(());
+            }
+            principal.check(needs.access, operation, resource)
+        })
+    }
+
     /// Makes sure that there are verdicts on these resources. Only a facade has to wait for them.
     pub(super) async fn learn(&self, resources: &[Resource<'_>]) -> Result<(), Refusal> {
         let Self::Broker(verdicts) = self else { return Ok(()) };
@@ -63,6 +86,16 @@ impl Authority {
         }
         Ok(verdicts)
     }
+}
+
+/// What an append writes to.
+pub(super) fn resources_of<'a>(
+    transaction: Option<&'a ProduceTransaction>,
+    parts: &'a [ProducePart],
+) -> impl Iterator<Item = Resource<'a>> {
+    let by_topic = parts.chunk_by(|one, next| one.to.key.topic == next.to.key.topic);
+    let topics = by_topic.map(|parts| Resource::Topic(&parts[0].to.name));
+    transaction.map(|it| Resource::TransactionalId(&it.id)).into_iter().chain(topics)
 }
 
 /// What a broker has said about the rights of one credential.

@@ -23,6 +23,7 @@ use queen_runtime as rt;
 
 use super::{
     Authority, Host, Kafka, Listener,
+    checklist::Checklist,
     deliveries::Deliveries,
     handlers::{IdleFetch, ProducerState, SaslState},
     share_sessions::OpenedSessions,
@@ -64,6 +65,7 @@ pub(super) struct Client<'k, H: Host> {
     pub(super) topic: Cell<Option<Arc<str>>>,
     /// Those of its running request.
     pub(super) unknown_topics: UnknownTopics,
+    pub(super) checklist: Checklist,
     pub(super) share_sessions: OpenedSessions,
     sessions: RefCell<Sessions>,
 }
@@ -106,6 +108,7 @@ impl<'k, H: Host> Client<'k, H> {
             wait: Cell::new(Wait::For(Cause::Store)),
             topic: Cell::new(None),
             unknown_topics: UnknownTopics::default(),
+            checklist: Checklist::default(),
             share_sessions: OpenedSessions::default(),
             sessions: RefCell::default(),
         }

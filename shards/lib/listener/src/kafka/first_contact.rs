@@ -2,6 +2,9 @@
 //! indexes. The store keeps the first value of each, so brokers with different settings agree. A width that a facade has
 //! left in a key goes before the default.
 //!
+//! The indexing can be changed until a client uses the topic. A queue without partitions gets none before that, because their
+//! names are to decide.
+//!
 //! [`Topics`](super::topics::Topics) reads new topics and lists through it.
 
 use std::{
@@ -16,8 +19,9 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use queen_ids::TenantId;
 use queen_kafka::topic::{DefaultWidth, check_name};
 use queen_model::{
+    id::QueueId,
     kafka::request::{TopicRow, TopicUpdate},
-    options::{Indexing, TopicOptions, TopicPatch},
+    options::{Indexing, Occasion, TopicOptions, TopicPatch},
     row::QueueRow,
 };
 use queen_runtime as rt;
@@ -49,6 +53,11 @@ fn lacks_width(row: &TopicRow) -> bool {
         && check_name(&row.queue.name).is_ok()
 }
 
+/// Whether a queue has an indexing, or partitions from which one follows.
+fn is_decided(row: &TopicRow) -> bool {
+    row.queue.options.topic.indexing.is_some() || row.partitions > 0
+}
+
 pub(super) struct FirstContact<H> {
     host: Rc<H>,
     default_width: DefaultWidth,
@@ -61,7 +70,8 @@ impl<H: Host> FirstContact<H> {
         Rc::new(Self { host, default_width, storing: RefCell::default() })
     }
 
-    /// Reads a topic. It is [settled](is_settled), unless its partitions are numbered and storage takes no writes.
+    /// Reads a topic. It is [settled](is_settled), unless it has no partitions, or they are numbered and storage takes
+    /// no writes.
     pub(super) async fn topic(&self, credential: &Credential, name: Arc<str>) -> Result<Option<TopicUpdate>, Refusal> {
         let storage = self.host.storage();
         let read = || storage.topic(credential, Arc::clone(&name), Scope::Metadata, 0);
@@ -69,6 +79,12 @@ impl<H: Host> FirstContact<H> {
         while let Some(unsettled) = update.as_ref().filter(|update| !is_settled(&update.row.options.topic))
             && let Some(row) = storage.topic_by_id(credential, unsettled.row.id).await?
         {
+            if !is_decided(&row) {
+                if lacks_width(&row) && self.store(credential, &row, None).await.is_ok() {
+                    update = read().await?;
+                }
+                break;
+            }
             match self.store(credential, &row, Some(row.indexing())).await {
                 Ok(()) => update = read().await?,
                 Err(_) if row.indexing() == Indexing::Numbered => break,
@@ -80,6 +96,18 @@ impl<H: Host> FirstContact<H> {
             Some(update) if self.widen(credential, &update.row).await => read().await,
             update => Ok(update),
         }
+    }
+
+    /// Whether a queue that was read without an indexing has one by now, or would be ranked.
+    pub(super) async fn has_other_indexing(&self, credential: &Credential, queue: QueueId) -> bool {
+        let row = self.host.storage().topic_by_id(credential, queue).await.ok().flatten();
+        row.is_some_and(|row| row.queue.options.topic.indexing.is_some() || row.indexing() == Indexing::Ranked)
+    }
+
+    /// Stores that a client uses a topic, which it has seen with this indexing. Returns whether that is done.
+    pub(super) async fn store_use(&self, credential: &Credential, queue: QueueRow, indexing: Indexing) -> bool {
+        let patch = TopicPatch { indexing: Some(indexing), occasion: Occasion::Use, ..TopicPatch::default() };
+        self.host.storage().configure_topic(credential, queue, patch.into()).await.unwrap_or(false)
     }
 
     /// Stores the width that a facade has given a topic later, in front of an older broker. Returns whether there was one.
@@ -122,7 +150,9 @@ impl<H: Host> FirstContact<H> {
     async fn store(&self, credential: &Credential, row: &TopicRow, indexing: Option<Indexing>) -> Result<(), Refusal> {
         let of_facade = if lacks_width(row) { self.host.storage().facade_width(&row.queue).await? } else { None };
         let by_default = lacks_width(row).then(|| self.default_width.of(&row.queue.options.topic));
-        let patch = TopicPatch { first_partitions: of_facade.or(by_default), indexing, ..TopicPatch::default() };
+        let (first_partitions, occasion) = (of_facade.or(by_default), indexing.map(|_| Occasion::Look));
+        let patch =
+            TopicPatch { first_partitions, indexing, occasion: occasion.unwrap_or_default(), ..TopicPatch::default() };
         self.host.storage().configure_topic(credential, row.queue.clone(), patch.into()).await?;
         if let (None, Some(width)) = (of_facade, by_default) {
             self.note_default_width(&row.queue.name, width);

@@ -10,6 +10,7 @@
 
 mod addresses;
 mod authority;
+mod checklist;
 mod client;
 mod config;
 mod connection;

@@ -267,6 +267,12 @@ pub trait Storage: 'static {
     /// The maximum number of topics that one Metadata request creates.
     const AUTO_CREATIONS_MAX: usize = 10_000;
 
+    /// Whether handlers behave as if their checks on this type of resource were taken out.
+    #[cfg(test)]
+    fn takes_out_checks(&self, _of: queen_auth::ResourceType) -> bool {
+        false
+    }
+
     /// The credential of a client where SASL is off. It has dialled `server_name` by TLS.
     fn anonymous(&self, _server_name: Option<&str>) -> Credential {
         Credential::PROCESS
@@ -398,6 +404,7 @@ pub trait Storage: 'static {
     fn append(
         &self,
         credential: &Credential,
+        authority: &super::Authority,
         transaction: Option<ProduceTransaction>,
         parts: Vec<ProducePart>,
         timeout: Duration,
@@ -444,6 +451,11 @@ pub trait Storage: 'static {
         group: GroupId,
         queues: Option<Vec<QueueId>>,
     ) -> Result<Vec<StoredOffsets>, Refusal>;
+
+    /// When a group first had a member, in milliseconds since 1970. That is forgotten with the group.
+    async fn first_join_ms(&self, _: &Credential, _: GroupId) -> Result<Option<u64>, Refusal> {
+        Ok(None)
+    }
 
     /// The partitions in which a group has staged offsets. Those that a commit takes from here are in
     /// [`offsets`](Self::offsets) from the same moment on.

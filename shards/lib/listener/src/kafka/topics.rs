@@ -16,7 +16,7 @@ use std::{
 };
 
 use futures_util::future::{Either, select};
-use queen_kafka::topic::{DefaultWidth, Topic, TopicRef, check_name};
+use queen_kafka::topic::{DefaultWidth, Topic, TopicRef, check_name, queue_id};
 use queen_model::{
     kafka::request::TopicUpdate,
     options::{Indexing, QueueOptions, TopicOptions},
@@ -40,7 +40,7 @@ const TOPICS_MAX: usize = 10_000;
 /// began. No fetch waits as long.
 const IDLE_MS: u64 = 60_000;
 
-/// The copy of a topic whose first contact could not be stored is used for this long. Then that is tried again.
+/// The copy of a topic whose first contact or first use could not be stored is used for this long. Then that is tried again.
 const UNSETTLED_MS: u64 = 2000;
 
 /// The partitions of an update that are applied without a pause.
@@ -72,6 +72,8 @@ pub(super) struct TopicCopy {
     followed_until_ms: Cell<Millis>,
     /// When it has to be loaded anew, if the topic was not [settled](is_settled).
     expires_ms: Option<Millis>,
+    /// From when on a use of the topic has to be stored, unless its row shows one.
+    store_use_ms: Cell<Millis>,
     /// The credential of its watch: that of the client that has loaded it, or has last had it followed anew.
     watcher: RefCell<Credential>,
     /// Makes the task start its watch again.
@@ -87,6 +89,11 @@ impl TopicCopy {
 
     pub(super) fn name(&self) -> Arc<str> {
         Arc::clone(&self.get().row.queue.name)
+    }
+
+    /// Whether a use of the topic has to be [stored](Topics::store_use).
+    pub(super) fn awaits_use(&self, now_ms: Millis) -> bool {
+        !self.get().row.queue.options.topic.has_fixed_indexing() && now_ms >= self.store_use_ms.get()
     }
 
     /// Applies an update. Returns `false` if the topic was deleted, even if there is a new one with its name.
@@ -177,12 +184,12 @@ impl<H: Host> Topics<H> {
             TopicRef::Name(name) => {
                 storage.topic(credential, Arc::clone(name), Scope::Metadata, 0).await?.map(|update| update.row)
             }
-            TopicRef::Id(id) => storage.topic_by_id(credential, *id).await?.map(|row| row.queue),
+            TopicRef::Id(id) => storage.topic_by_id(credential, queue_id(*id)).await?.map(|row| row.queue),
         };
         Ok(row.filter(|row| check_name(&row.name).is_ok()))
     }
 
-    /// Finds a topic of a tenant.
+    /// Finds a topic of a tenant. Any id that it has had leads to it.
     pub(super) async fn find(
         self: &Rc<Self>,
         credential: &Credential,
@@ -191,7 +198,7 @@ impl<H: Host> Topics<H> {
     ) -> Result<Option<Rc<TopicCopy>>, Refusal> {
         let now_ms = self.host.now_ms();
         let found = match (self.cached(credential, topic), freshness) {
-            (Some(copy), _) if copy.expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms) => {
+            (Some(copy), _) if copy.expires_ms.is_some() && Box::pin(self.has_expired(credential, &copy)).await => {
                 self.remove(&copy);
                 Box::pin(self.load(credential, topic, None, freshness)).await?
             }
@@ -210,13 +217,30 @@ impl<H: Host> Topics<H> {
         Ok(found)
     }
 
+    /// Whether the copy of a topic that was not settled has to be loaded anew.
+    async fn has_expired(&self, credential: &Credential, copy: &TopicCopy) -> bool {
+        let (id, indexing) = (copy.get().row.queue.id, copy.get().row.queue.options.topic.indexing);
+        copy.expires_ms.is_some_and(|expires_ms| expires_ms <= self.host.now_ms())
+            || indexing.is_none() && self.first_contact.has_other_indexing(credential, id).await
+    }
+
+    /// Fixes the indexing of a topic, because a client produces, fetches, commits or joins. If storage refuses, the client
+    /// goes on, and a later use tries again.
+    pub(super) async fn store_use(&self, credential: &Credential, copy: &TopicCopy) {
+        if copy.awaits_use(self.host.now_ms()) {
+            let (queue, indexing) = (copy.get().row.queue.clone(), copy.get().row.indexing());
+            let is_stored = Box::pin(self.first_contact.store_use(credential, queue, indexing)).await;
+            copy.store_use_ms.set(if is_stored { Millis::MAX } else { self.host.now_ms() + UNSETTLED_MS });
+        }
+    }
+
     fn scope(credential: &Credential) -> Credential {
         if H::Storage::SHARES_TOPICS { Credential::on_behalf_of(credential.tenant) } else { credential.clone() }
     }
 
     /// The copy of a topic, however old it is.
     pub(super) fn cached(&self, credential: &Credential, topic: &TopicRef) -> Option<Rc<TopicCopy>> {
-        self.copies.borrow().get(&(Self::scope(credential), topic.clone())).cloned()
+        self.copies.borrow().get(&(Self::scope(credential), topic.of_queue())).cloned()
     }
 
     /// The name of a topic, if that is known without asking storage.
@@ -235,7 +259,7 @@ impl<H: Host> Topics<H> {
         copy: Option<Rc<TopicCopy>>,
         freshness: Freshness,
     ) -> Result<Option<Rc<TopicCopy>>, Refusal> {
-        let storage = self.host.storage();
+        let (storage, topic) = (self.host.storage(), &topic.of_queue());
         let needs_watermarks = matches!(freshness, Freshness::Followed | Freshness::Watermarks);
         if let Some(copy) = copy {
             let row = copy.get().row.queue.clone();
@@ -295,6 +319,7 @@ impl<H: Host> Topics<H> {
             is_dropped: Cell::new(false),
             used_ms: Cell::new(self.host.now_ms()),
             followed_until_ms: Cell::new(0),
+            store_use_ms: Cell::new(0),
             watcher: RefCell::new(credential.clone()),
             rewatch: Notify::default(),
             fetches: RefCell::default(),
@@ -362,7 +387,7 @@ impl<H: Host> Topics<H> {
     pub(super) fn options(&self, width: Option<u32>) -> QueueOptions {
         let (partitions, indexing) = (Some(width.unwrap_or(self.default_width.of_new())), Some(Indexing::Numbered));
         QueueOptions {
-            topic: Arc::new(TopicOptions { partitions, indexing, ..TopicOptions::default() }),
+            topic: Arc::new(TopicOptions { partitions, indexing, is_unused: true, ..TopicOptions::default() }),
             ..QueueOptions::implicit()
         }
     }

@@ -55,7 +55,7 @@ impl UnknownTopics {
 
     /// Whether the list has shown that there is no such topic.
     fn has(&self, topic: &TopicRef) -> bool {
-        self.is_complete.get() && !self.hashes.borrow().contains(&self.hasher.hash_one(topic))
+        self.is_complete.get() && !self.hashes.borrow().contains(&self.hasher.hash_one(topic.of_queue()))
     }
 
     /// Counts a topic that was not found.

@@ -293,15 +293,16 @@ pub struct TopicRow {
     pub indexes: u32,
     /// The number of its partitions, counted up to [`PARTITIONS_MAX`].
     pub partitions: u32,
-    /// The current leader epochs by index, except those that are 0.
+    /// The current epochs of its logs by index, except those that are 0.
     pub leader_epochs: BTreeMap<u32, i32>,
 }
 
 impl TopicRow {
-    /// The current leader epoch of a partition.
+    /// The current leader epoch of a partition, as clients see it: that of its log, and one more for each remapping.
     #[must_use]
     pub fn leader_epoch(&self, index: u32) -> i32 {
-        self.leader_epochs.get(&index).copied().unwrap_or(0)
+        let of_log = self.leader_epochs.get(&index).copied().unwrap_or(0);
+        of_log.saturating_add_unsigned(self.queue.options.topic.remappings)
     }
 
     /// Notes the epochs of the partition with this name, before which `rank` others were created.

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     id::{PartitionId, QueueId},
-    options::{Indexing, QueueOptions, TopicOptions},
+    options::{Indexing, QueueOptions, TopicOptions, is_zero},
     row::QueueRow,
 };
 
@@ -125,6 +125,11 @@ pub struct KafkaOptions {
     kafka_width: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     kafka_partitions: Option<Indexing>,
+    /// Only ever false.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    kafka_used: Option<bool>,
+    #[serde(skip_serializing_if = "is_zero")]
+    kafka_remappings: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
     kafka_payload: Option<Payload>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -148,6 +153,8 @@ impl From<&QueueOptions> for KafkaOptions {
         Self {
             kafka_width: options.topic.partitions,
             kafka_partitions: options.topic.indexing,
+            kafka_used: options.topic.is_unused.then_some(false),
+            kafka_remappings: options.topic.remappings,
             kafka_payload: options.topic.plain_payloads.then_some(Payload::Plain),
             kafka_configs: options.topic.configs.clone(),
             retention_enabled: options.retention_enabled,
@@ -164,6 +171,8 @@ impl From<KafkaOptions> for QueueOptions {
             partitions: options.kafka_width,
             configs: options.kafka_configs,
             indexing: options.kafka_partitions,
+            is_unused: options.kafka_used == Some(false),
+            remappings: options.kafka_remappings,
             plain_payloads: options.kafka_payload == Some(Payload::Plain),
             ..TopicOptions::default()
         };
@@ -312,6 +321,8 @@ mod tests {
             partitions: Some(8),
             configs: [("cleanup.policy".to_owned(), "compact,delete".to_owned())].into(),
             indexing: Some(Indexing::Ranked),
+            is_unused: true,
+            remappings: 2,
             plain_payloads: true,
             hashes_names: false,
             had_write_caching: false,

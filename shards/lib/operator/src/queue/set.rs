@@ -32,6 +32,7 @@ const DURABLE_OPTIONS: &[&str] = &[
     "kafkaPartitioner",
     "kafkaPartitions",
     "kafkaPayload",
+    "kafkaUsed",
     "kafkaWidth",
     "leaseMode",
     "leaseTime",

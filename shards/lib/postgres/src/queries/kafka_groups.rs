@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::future::try_join3;
 use queen_contracts::queries::{
     Run,
-    reads::{GetCommitted, GetSnapshot, HasSnapshot, ListGroups, ListIdle, ListUnattended},
+    reads::{GetCommitted, GetFirstJoin, GetSnapshot, HasSnapshot, ListGroups, ListIdle, ListUnattended},
     writes::TakeGroup,
 };
 use queen_ids::TenantId;
@@ -23,7 +23,8 @@ use queen_model::{
 use queen_storage::{
     facade,
     facade::{
-        CursorGroups, CursorOffsets, IdleCursorGroups, PartitionOffsets, ReadPresence, RegisteredQueues, WriteCursors,
+        CursorGroups, CursorOffsets, IdleCursorGroups, PartitionOffsets, ReadFirstJoin, ReadPresence, RegisteredQueues,
+        WriteCursors,
     },
     random,
 };
@@ -123,7 +124,11 @@ const UNATTENDED: Sql = Sql {
 };
 
 const GROUP: Sql = Sql {
-    text: concat!("SELECT ", presence_columns!(), ", k.fence FROM queen.kafka_group k WHERE tenant = $1 AND name = $2"),
+    text: concat!(
+        "SELECT ",
+        presence_columns!(),
+        ", k.fence, k.first_join_us FROM queen.kafka_group k WHERE tenant = $1 AND name = $2"
+    ),
     types: &[Type::UUID, Type::TEXT],
 };
 
@@ -280,8 +285,9 @@ macro_rules! write_presence {
             "owned AS (
             INSERT INTO queen.kafka_group AS k
                 (tenant, name, fence, state, members, generation, protocol_type, written_us, snapshot_us, snapshot,
-                consumer_generation)
-            SELECT $1, $2, coalesce($3, 0), $4, $5, $6, $7, now.us, now.us, nullif($15, ''), $16
+                consumer_generation, first_join_us)
+            SELECT $1, $2, coalesce($3, 0), $4, $5, $6, $7, now.us, now.us, nullif($15, ''), $16,
+                CASE WHEN $5 > 0 THEN now.us END
             FROM (SELECT ",
             now_us!(),
             " AS us OFFSET 0) now WHERE ",
@@ -291,6 +297,7 @@ macro_rules! write_presence {
                 generation = greatest(k.generation, $6), protocol_type = coalesce(nullif($7, ''), k.protocol_type),
                 consumer_generation = CASE WHEN $7 = '' THEN k.consumer_generation ELSE $16 END,
                 written_us = excluded.written_us, snapshot_us = excluded.written_us,
+                first_join_us = coalesce(k.first_join_us, excluded.first_join_us),
                 snapshot = CASE WHEN $15 IS NULL THEN k.snapshot ELSE excluded.snapshot END
             WHERE $3 IS NULL OR k.fence <= $3
             RETURNING k.written_us
@@ -380,6 +387,12 @@ impl Run<ReadPresence<'_>> for Session {
     }
 }
 
+impl Run<ReadFirstJoin<'_>> for Session {
+    async fn run(&self, &ReadFirstJoin { group }: &ReadFirstJoin<'_>) -> Result<Option<i64>, QueryError> {
+        query_group(self, &GROUP, group).await?.first().map_or(Ok(None), |row| get(row, 7))
+    }
+}
+
 impl Run<IdleCursorGroups<'_>> for Session {
     async fn run(&self, &IdleCursorGroups { list }: &IdleCursorGroups<'_>) -> Result<Vec<GroupId>, QueryError> {
         page(self, &IDLE, list.after.as_ref(), [&list.with_offsets_us, &list.without_offsets_us]).await
@@ -407,6 +420,12 @@ impl Run<ListUnattended> for Db<'_> {
 impl Run<GetCommitted> for Db<'_> {
     async fn run(&self, GetCommitted { group, queue }: &GetCommitted) -> Result<Vec<TopicOffsets>, QueryError> {
         facade::offsets::committed(self.session, group, *queue).await
+    }
+}
+
+impl Run<GetFirstJoin> for Db<'_> {
+    async fn run(&self, GetFirstJoin { group }: &GetFirstJoin) -> Result<Option<u64>, QueryError> {
+        facade::groups::first_join_ms(self.session, group).await
     }
 }
 

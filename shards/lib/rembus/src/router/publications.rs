@@ -92,6 +92,7 @@ impl<H: Host> Router<H> {
             tenant,
             topic: publication.topic.into(),
             publisher: self.peers[publisher].name.clone(),
+            may_write: self.may(publisher, Verb::Publish, publication.topic),
             may_create: self.may(publisher, Verb::Create, publication.topic),
             quota: self.quota(publisher),
             link,

@@ -32,6 +32,8 @@ pub struct Submission {
     pub topic: Arc<str>,
     /// The publisher's name, if it has one.
     pub publisher: Option<Arc<str>>,
+    /// Whether the publisher's rights let it write to the topic when this arrived. It may be gone by the time of the write.
+    pub may_write: bool,
     /// Whether the publisher may create the queue, if that has just been deleted.
     pub may_create: bool,
     /// The client quota that its link has paid for it.

@@ -100,6 +100,8 @@ pub(crate) const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_5_33.sql")),
     // 5.34: checksums of bodies in rows.
     Migration::Additive(include_str!("schema_5_34.sql")),
+    // 5.35: the first join of a Kafka group.
+    Migration::Additive(include_str!("schema_5_35.sql")),
 ];
 
 /// The version that this broker writes.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use queen_contracts::queries::{
     Run,
-    reads::{GetCommitted, GetSnapshot, HasSnapshot, ListGroups, ListIdle, ListUnattended},
+    reads::{GetCommitted, GetFirstJoin, GetSnapshot, HasSnapshot, ListGroups, ListIdle, ListUnattended},
     writes::{RemoveNode, RenewNode, TakeGroup},
 };
 use queen_ids::TenantId;
@@ -23,8 +23,8 @@ use queen_model::{
 use queen_storage::{
     facade,
     facade::{
-        CursorGroups, CursorOffsets, IdleCursorGroups, PartitionOffsets, ReadPresence, RegisteredQueues, StageOffsets,
-        WriteCursors,
+        CursorGroups, CursorOffsets, IdleCursorGroups, PartitionOffsets, ReadFirstJoin, ReadPresence, RegisteredQueues,
+        StageOffsets, WriteCursors,
     },
     random,
 };
@@ -111,6 +111,12 @@ impl Run<HasSnapshot> for FileReader<'_> {
 impl Run<GetCommitted> for FileReader<'_> {
     async fn run(&self, GetCommitted { group, queue }: &GetCommitted) -> Result<Vec<TopicOffsets>> {
         facade::offsets::committed(&self.file(), group, *queue).await
+    }
+}
+
+impl Run<GetFirstJoin> for FileReader<'_> {
+    async fn run(&self, GetFirstJoin { group }: &GetFirstJoin) -> Result<Option<u64>> {
+        facade::groups::first_join_ms(&self.file(), group).await
     }
 }
 
@@ -225,6 +231,13 @@ impl Run<ReadPresence<'_>> for File<'_> {
     }
 }
 
+impl Run<ReadFirstJoin<'_>> for File<'_> {
+    async fn run(&self, &ReadFirstJoin { group }: &ReadFirstJoin<'_>) -> Result<Option<i64>> {
+        let sql = "SELECT first_join_us FROM kafka_group WHERE tenant = ?1 AND name = ?2";
+        Ok(self.connection.first(sql, params![group.tenant.0, group.name], |row| row.get(0))?.flatten())
+    }
+}
+
 impl Run<IdleCursorGroups<'_>> for File<'_> {
     async fn run(&self, &IdleCursorGroups { list }: &IdleCursorGroups<'_>) -> Result<Vec<GroupId>> {
         let ListIdle { after, with_offsets_us, without_offsets_us } = list;
@@ -307,11 +320,13 @@ fn write(connection: &Connection, write: &GroupWrite, now_us: i64) -> Result<Gro
         return Ok(GroupOutcome::Written { lacks_snapshot: false, changed: Vec::new() });
     }
     let sql = "INSERT INTO kafka_group
-            (tenant, name, state, members, generation, protocol_type, written_us, snapshot_us, consumer_generation)
-        VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?7, ?8)
+            (tenant, name, state, members, generation, protocol_type, written_us, snapshot_us, consumer_generation,
+            first_join_us)
+        VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?7, ?8, CASE WHEN ?4 > 0 THEN ?7 END)
         ON CONFLICT DO UPDATE SET state = ?3, members = ?4, generation = max(generation, ?5),
             protocol_type = coalesce(nullif(?6, ''), protocol_type), written_us = ?7, snapshot_us = ?7,
-            consumer_generation = CASE WHEN ?6 = '' THEN consumer_generation ELSE ?8 END";
+            consumer_generation = CASE WHEN ?6 = '' THEN consumer_generation ELSE ?8 END,
+            first_join_us = coalesce(first_join_us, excluded.first_join_us)";
     connection.change(
         sql,
         params![

@@ -124,7 +124,7 @@ pub(super) fn is_short(read: &AnyRead) -> bool {
     use AnyRead as R;
     matches!(read, R::HasSnapshot(_) | R::ListKeys(_) | R::LoadControl(_) | R::LoadDeclarations(_) | R::LoadFeatures(_))
         || matches!(read, R::HasUsers(_) | R::SumUserHeads(_) | R::ListUserHeads(_) | R::ReadUserRows(_))
-        || matches!(read, R::GetStream(_) | R::FindStream(_) | R::ReadStateStamps(_))
+        || matches!(read, R::GetStream(_) | R::FindStream(_) | R::ReadStateStamps(_) | R::GetFirstJoin(_))
         || matches!(read, R::ReadState(_)) && read.size() == Size::Page
 }
 

@@ -23,7 +23,7 @@ use queen_model::{
 use super::{keys, keys::OffsetKey, offsets, offsets::Adopted};
 use crate::facade::{
     ChangeCursors, CursorGroups, CursorMoves, FacadeQueries, FindUnstable, IdleCursorGroups, NewestKeyTime, QueueById,
-    QueueByName, ReadClock, SampleKeys, StageOffsets, WriteCursors,
+    QueueByName, ReadClock, ReadFirstJoin, SampleKeys, StageOffsets, WriteCursors,
 };
 use crate::jumps::BeforeSeek;
 
@@ -130,6 +130,14 @@ async fn listed<D: FacadeQueries>(db: &D, tenant: TenantId, name: Option<&str>) 
         Some(name) => keys::named(db, tenant, [facade_keys::group_key(name)], read).await,
         None => keys::with_prefix(db, tenant, GROUPS_PREFIX, read).await,
     }
+}
+
+/// When a group first had a member, at a listener or a facade, in milliseconds since 1970.
+pub async fn first_join_ms<D: FacadeQueries>(db: &D, group: &GroupId) -> Result<Option<u64>, D::Error> {
+    let (at_listener_us, keys) =
+        try_join(db.run(&ReadFirstJoin { group }), listed(db, group.tenant, Some(&group.name))).await?;
+    let at_listener_ms = at_listener_us.map(|at_us| at_us.unsigned_abs() / 1000);
+    Ok(keys.iter().filter_map(|key| key.first_join_ms).chain(at_listener_ms).min())
 }
 
 /// Lists the groups of facades among the others, and leaves out those that a facade has deleted.

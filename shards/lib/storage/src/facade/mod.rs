@@ -88,6 +88,8 @@ queen_contracts::queries! {
     CursorGroups<'a> { tenant: TenantId, name: Option<&'a str> } -> Vec<(Arc<str>, Option<Presence>)>;
     /// What a group's coordinator has last stored of it.
     ReadPresence<'a> { group: &'a GroupId } -> Option<Presence>;
+    /// When it first had a member at a listener, in microseconds since 1970.
+    ReadFirstJoin<'a> { group: &'a GroupId } -> Option<i64>;
     /// A page of idle groups.
     IdleCursorGroups<'a> { list: &'a ListIdle } -> Vec<GroupId>;
     /// Writes cursors, and registers their group on the queue unless it is. `None` if the queue is gone.

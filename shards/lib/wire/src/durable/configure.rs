@@ -137,6 +137,8 @@ pub enum Switch {
     WriteCaching,
     /// `directWrites`
     DirectWrites,
+    /// `kafkaUsed`: whether a facade's client uses the topic, or only looks at it.
+    KafkaUsed,
 }
 
 /// The valid values of a number.
@@ -182,7 +184,7 @@ const NUMBERS: [(&str, Number, Range); 22] = [
     ("kafkaFirstWidth", Number::KafkaFirstWidth, WIDTH),
 ];
 
-const SWITCHES: [(&str, Switch); 7] = [
+const SWITCHES: [(&str, Switch); 8] = [
     ("deadLetterQueue", Switch::DeadLetterQueue),
     ("dlqAfterMaxRetries", Switch::DlqAfterMaxRetries),
     ("encryptionEnabled", Switch::EncryptionEnabled),
@@ -190,6 +192,7 @@ const SWITCHES: [(&str, Switch); 7] = [
     ("retentionSinkHold", Switch::RetentionSinkHold),
     ("writeCaching", Switch::WriteCaching),
     ("directWrites", Switch::DirectWrites),
+    ("kafkaUsed", Switch::KafkaUsed),
 ];
 
 /// The most members of `kafkaConfigs`. Kafka has fewer topic configs.

@@ -6,11 +6,11 @@ use queen_contracts::{
     DurableUsage,
     queries::{
         reads::{
-            CountLetters, FindEndedLeases, FindSegmentAt, FindTraces, GetCommitted, GetDepth, GetLetters, GetMessage,
-            GetQueue, GetSnapshot, HasSnapshot, ListChanged, ListGroups, ListIdle, ListLags, ListLeases, ListLetters,
-            ListMessages, ListPartitionBytes, ListPositions, ListQueues, ListSlaQueues, ListSummaries, ListTopics,
-            ListTraceNames, ListUnattended, ListUsage, MeasureSegments, MeasureStored, ScanLetterErrors, SelectLetters,
-            SurveyPartitions,
+            CountLetters, FindEndedLeases, FindSegmentAt, FindTraces, GetCommitted, GetDepth, GetFirstJoin, GetLetters,
+            GetMessage, GetQueue, GetSnapshot, HasSnapshot, ListChanged, ListGroups, ListIdle, ListLags, ListLeases,
+            ListLetters, ListMessages, ListPartitionBytes, ListPositions, ListQueues, ListSlaQueues, ListSummaries,
+            ListTopics, ListTraceNames, ListUnattended, ListUsage, MeasureSegments, MeasureStored, ScanLetterErrors,
+            SelectLetters, SurveyPartitions,
         },
         writes::{AddUsage, TakeGroup},
     },
@@ -442,6 +442,7 @@ impl Subject<'_> {
         let after = Some(GroupId { tenant: TENANT, name: "other-99".into() });
         self.meter.query(1, GetSnapshot { group: group.clone() }).await;
         self.meter.query(1, HasSnapshot { group: group.clone() }).await;
+        self.meter.query(1, GetFirstJoin { group: group.clone() }).await;
         let _either = self
             .meter
             .query(1, TakeGroup { takeover: Takeover { group: group.clone(), fence: Some(1), by: "a".into() } })

@@ -31,6 +31,12 @@ pub struct Heartbeat {
 }
 
 impl Heartbeat {
+    /// The topics that it subscribes to by name.
+    #[must_use]
+    pub fn topic_names(&self) -> &[Arc<str>] {
+        self.names.as_deref().unwrap_or_default()
+    }
+
     /// Checks a request. `entropy` makes the id of a new member in version 0.
     ///
     /// # Errors

@@ -12,6 +12,7 @@ use queen_wire::kafka::ErrorCode;
 use super::{GroupRequest, refusal_code};
 use crate::kafka::{
     Authority, Host, Kafka,
+    checklist::Checklist,
     storage::{Credential, Storage},
 };
 
@@ -48,7 +49,8 @@ impl<H: Host> Kafka<H> {
         let queues = queues.iter().map(|row| row.queue.id).collect();
         let offsets = storage.offsets(&credential, group.clone(), Some(queues)).await.map_err(refusal_code)?;
         if offsets.iter().all(|offsets| offsets.allow_expiry(self.config.offsets_retention.is_some())) {
-            self.ask_group(credential, &Authority::Roles, group.clone(), GroupRequest::Delete).await?;
+            self.ask_group(credential, (&Authority::Roles, &Checklist::default()), group.clone(), GroupRequest::Delete)
+                .await?;
             tracing::info!(
                 target: LOG_TARGET,
                 group = &*group.name, tenant = %group.tenant, "unused Kafka group expired"

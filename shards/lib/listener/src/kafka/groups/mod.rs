@@ -19,6 +19,7 @@ use std::{
     sync::Arc,
 };
 
+use queen_auth::ResourceType;
 use queen_fabric::slice;
 use queen_ids::TenantId;
 use queen_model::kafka::groups::GroupId;
@@ -35,6 +36,7 @@ use self::{
 };
 use super::{
     Authority, Host, Kafka,
+    checklist::Checklist,
     storage::{Cause, Credential, Refusal, Storage},
 };
 
@@ -70,7 +72,7 @@ impl<H: Host> Kafka<H> {
     pub(super) async fn ask_group(
         self: &Rc<Self>,
         credential: Credential,
-        authority: &Authority,
+        (authority, checklist): (&Authority, &Checklist),
         group: GroupId,
         request: GroupRequest,
     ) -> GroupResult {
@@ -79,7 +81,8 @@ impl<H: Host> Kafka<H> {
             GroupAnswer::Returned(returned) => *returned,
             answer => return Ok(answer),
         };
-        let found = Some(Box::pin(self.look_up(&credential, authority, &lookups)).await?);
+        let found = Some(Box::pin(self.look_up(&credential, (authority, checklist), &lookups)).await?);
+        checklist.require_filter(ResourceType::Topic)?;
         self.ask_owner(GroupAsk { credential, group, request, found }).await
     }
 

@@ -9,6 +9,7 @@ use queen_runtime as rt;
 use super::GroupRequest;
 use crate::kafka::{
     Authority, Host, Kafka,
+    checklist::Checklist,
     storage::{Credential, Refusal, Storage},
 };
 
@@ -49,8 +50,8 @@ impl<H: Host> Kafka<H> {
             let own = page.iter().filter(|group| self.check_coordinator(&group.name).is_ok());
             let load = stream::iter(own).for_each_concurrent(CONCURRENT_LOADS, |group| async move {
                 let credential = Credential::on_behalf_of(group.tenant);
-                let _or_next_time =
-                    self.ask_group(credential, &Authority::Roles, group.clone(), GroupRequest::Load).await;
+                let rights = (&Authority::Roles, &Checklist::default());
+                let _or_next_time = self.ask_group(credential, rights, group.clone(), GroupRequest::Load).await;
             });
             load.await;
             after = page.pop();

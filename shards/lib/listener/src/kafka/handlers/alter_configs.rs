@@ -18,6 +18,7 @@ const SET: i8 = 0;
 const DELETE: i8 = 1;
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: whole::Request<'a>) -> whole::Response<'a> {
+    call.prepare(request.resources.iter().map(|it| resource_of(it.resource_type, it.resource_name))).await;
     let repeated =
         remove_repeats(&mut request.resources, |resource| (resource.resource_type, resource.resource_name)).await;
     let responses = for_each(request.resources.into_iter().enumerate(), async |(place, mut resource)| {
@@ -39,6 +40,7 @@ pub(super) async fn serve_incremental<'a>(
     call: Call<'_, impl Host>,
     mut request: incremental::Request<'a>,
 ) -> incremental::Response<'a> {
+    call.prepare(request.resources.iter().map(|it| resource_of(it.resource_type, it.resource_name))).await;
     let repeated =
         remove_repeats(&mut request.resources, |resource| (resource.resource_type, resource.resource_name)).await;
     let responses = for_each(request.resources.into_iter().enumerate(), async |(place, mut resource)| {

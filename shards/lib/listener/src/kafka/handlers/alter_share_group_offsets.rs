@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use queen_auth::Resource;
 use queen_kafka::{
     KafkaError,
     config::group::StartAt,
@@ -10,6 +11,7 @@ use queen_kafka::{
 };
 use queen_model::{clearance::Clearance, groups::GroupAction, kafka::groups::GroupId};
 use queen_wire::kafka::{
+    Uuid,
     alter_share_group_offsets::{Request, RequestPartition, RequestTopic, Response, ResponsePartition, ResponseTopic},
     offset_commit,
 };
@@ -47,13 +49,14 @@ async fn alter<'a>(call: Call<'_, impl Host>, request: &Request<'a>) -> Result<V
         };
         let id = copy.as_ref().map(|copy| copy.get().row.queue.id).unwrap_or_default();
         new_topics.extend((copy.is_ok() && started.insert(id)).then(|| topic_name.into()));
+        let topic_id = copy.as_ref().map_or(Uuid::ZERO, |copy| topic_id(&copy.get().row.queue));
         let partitions = partitions.iter().map(|partition| {
             let added = copy.clone().map_err(KafkaError::from).and_then(|it| add(&mut commit, &it.get(), partition));
             let KafkaError { code, message } = added.err().unwrap_or_default();
             ResponsePartition { partition_index: partition.partition_index, error_code: code, error_message: message }
         });
         let partitions = pacing::collect(partitions).await;
-        topics.push(ResponseTopic { topic_name: topic_name.into(), topic_id: topic_id(id), partitions });
+        topics.push(ResponseTopic { topic_name: topic_name.into(), topic_id, partitions });
     }
     commit.send(call, &group.name, GroupRequest::AlterShareOffsets).await?;
     apply_offset_reset(call, &group, new_topics, began_ms).await.map_err(refusal_code)?;
@@ -82,8 +85,9 @@ async fn apply_offset_reset(
         StartAt::AgoMs(ago_ms) => ago_ms,
     };
     let from_us = now_ms.saturating_sub_unsigned(ago_ms).max(0) * 1000;
+    let storage = call.storage_for(Resource::Group(&group.name))?;
     for topic in topics {
-        call.storage().change_group(group, topic, GroupAction::StartFrom(from_us, Clearance::default())).await?;
+        storage.change_group(group, topic, GroupAction::StartFrom(from_us, Clearance::default())).await?;
     }
     Ok(())
 }

@@ -45,7 +45,8 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Re
         max_version_level: level,
         min_version_level: level,
     };
-    let (has_users, has_shares) = (call.storage().users().is_some(), call.storage().may_have_share_groups());
+    let storage = call.kafka.storage();
+    let (has_users, has_shares) = (storage.users().is_some(), storage.may_have_share_groups());
     let is_listed =
         |api: &Api| (has_users || !NEED_USERS.contains(api)) && (has_shares || !share_group::is_needed_for(*api));
     let features = FEATURES.into_iter().chain(has_shares.then_some(SHARE_FEATURE));

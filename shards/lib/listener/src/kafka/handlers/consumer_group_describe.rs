@@ -44,6 +44,7 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a
 
 async fn describe_if_allowed(call: Call<'_, impl Host>, name: &str) -> Result<Group<'static>, KafkaError> {
     let group = entry(name, call.group_type(), describe(call, name).await?)?;
+    call.expect_filter(ResourceType::Topic);
     let assignments = group.members.iter().flat_map(|member| [&member.assignment, &member.target_assignment]);
     let topics = assignments.flat_map(|assignment| &assignment.topic_partitions).map(|topic| &*topic.topic_name);
     if call.allows_each(ResourceType::Topic, topics).await?.contains(&false) {

@@ -53,7 +53,7 @@ async fn beat<H: Host>(
         call.check_share_group(request.group_id).await?;
     }
     if H::Storage::CHECKS_RIGHTS && heartbeat.is_join() && call.own_group(request.group_id).await.is_ok() {
-        call.storage().note_group(&call.credential(), request.group_id);
+        call.storage_for(Resource::Group(request.group_id))?.note_group(&call.credential(), request.group_id);
     }
     match call.ask_group(request.group_id, GroupRequest::ConsumerHeartbeat(Box::new(heartbeat))).await? {
         GroupAnswer::Heartbeat(outcome) => outcome,

@@ -6,7 +6,7 @@ use queen_kafka::{
     access::Needs,
     assignment,
     config::{self, Configs},
-    topic::{TopicRef, check_name, topic_id},
+    topic::{TopicRef, as_topic_id, check_name},
 };
 use queen_model::{id::QueueId, kafka::request::PARTITIONS_MAX, options::QueueOptions};
 use queen_wire::kafka::{
@@ -15,7 +15,7 @@ use queen_wire::kafka::{
 };
 
 use super::{Call, Host, check_change, for_each, remove_repeats};
-use crate::kafka::storage::Storage;
+use crate::kafka::{checklist::Right, storage::Storage};
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Response<'a> {
     let repeated = remove_repeats(&mut request.topics, |topic| topic.name).await;
@@ -66,7 +66,7 @@ async fn create_topic<'a, H: Host>(
     if width.is_none() && !validate_only {
         call.kafka.topics.note_default_width(name);
     }
-    let created = ResponseTopic { name: name.into(), topic_id: topic_id(id), ..ResponseTopic::default() };
+    let created = ResponseTopic { name: name.into(), topic_id: as_topic_id(id), ..ResponseTopic::default() };
     if !may(Operation::DescribeConfigs) {
         return Ok(ResponseTopic { topic_config_error_code: ErrorCode::TOPIC_AUTHORIZATION_FAILED, ..created });
     }
@@ -90,8 +90,9 @@ pub(super) async fn create(
     name: &str,
     options: QueueOptions,
 ) -> Result<Option<QueueId>, KafkaError> {
+    call.checklist().require(Right::Create(name))?;
     call.client.unknown_topics.note_created(name);
-    call.unthrottled(async || call.storage().create_topic(&call.credential(), name, options.clone()).await)
+    call.unthrottled(async || call.kafka.storage().create_topic(&call.credential(), name, options.clone()).await)
         .await
         .map_err(|refusal| call.refused(refusal))
 }

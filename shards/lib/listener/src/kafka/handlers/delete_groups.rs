@@ -29,7 +29,8 @@ async fn delete(call: Call<'_, impl Host>, name: &str) -> ErrorCode {
 async fn delete_if_empty(call: Call<'_, impl Host>, name: &str) -> Result<(), ErrorCode> {
     let stored = call.stored_group(name).await?;
     // The coordinators of a listener and of a facade do not know each other's members.
-    if call.storage().has_live_members(&call.credential(), name, &stored).await.map_err(refusal_code)? {
+    let storage = call.storage_for(Resource::Group(name))?;
+    if storage.has_live_members(&call.credential(), name, &stored).await.map_err(refusal_code)? {
         return Err(ErrorCode::NON_EMPTY_GROUP);
     }
     call.ask_group(name, GroupRequest::Delete).await.map(drop)

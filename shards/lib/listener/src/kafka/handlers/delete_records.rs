@@ -68,11 +68,11 @@ async fn delete(
         pacing::collect(offsets.iter().map(|(&index, &offset)| wanted_start(&topic.get(), index, offset))).await;
     let mut starts: Vec<Start> = wanted.iter().flatten().flatten().copied().collect();
     pacing::sliced(starts.len(), || queen_coop::sort(&mut starts, Ord::cmp)).await;
-    let mut changes = Vec::new();
+    let (storage, mut changes) = (call.storage_for(Resource::Topic(name))?, Vec::new());
     for starts in starts.chunks(PARTITIONS_PER_CALL) {
         let deletion = RecordDeletion { queue: (&topic.get().row.queue).into(), starts: starts.to_vec() };
         let deleted =
-            call.unthrottled(async || call.storage().delete_records(&call.credential(), deletion.clone()).await).await;
+            call.unthrottled(async || storage.delete_records(&call.credential(), deletion.clone()).await).await;
         changes.extend(deleted.map_err(|refusal| call.refused(refusal).code)?);
     }
     Ok(pacing::collect(wanted.into_iter().map(|start| start?.map_or(Ok(0), |start| reached(&changes, start)))).await)

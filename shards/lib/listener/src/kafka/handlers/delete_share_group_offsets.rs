@@ -1,6 +1,7 @@
 //! DeleteShareGroupOffsets: makes a share group without members forget topics. It then starts anew in them, by
 //! `share.auto.offset.reset`.
 
+use queen_auth::Resource;
 use queen_kafka::{
     KafkaError,
     topic::{TopicRef, topic_id},
@@ -46,9 +47,11 @@ async fn delete<'a>(call: Call<'_, impl Host>, request: &Request<'a>) -> Result<
 }
 
 async fn delete_in(call: Call<'_, impl Host>, group: &GroupId, topic: &str) -> Result<Uuid, KafkaError> {
-    let id = call.topic(&TopicRef::Name(topic.into()), Freshness::Confirmed).await?.get().row.queue.id;
-    match call.storage().change_group(group, topic.into(), GroupAction::Delete { registration: true }).await {
-        Ok(true) => Ok(topic_id(id)),
+    let id = topic_id(&call.topic(&TopicRef::Name(topic.into()), Freshness::Confirmed).await?.get().row.queue);
+    call.require(Resource::Topic(topic))?;
+    let storage = call.storage_for(Resource::Group(&group.name))?;
+    match storage.change_group(group, topic.into(), GroupAction::Delete { registration: true }).await {
+        Ok(true) => Ok(id),
         Ok(false) => {
             Err(KafkaError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, "The group has no offsets in this topic"))
         }

@@ -1,5 +1,6 @@
 //! DeleteTopics: deletes queues, for HTTP's clients too.
 
+use queen_auth::Resource;
 use queen_kafka::{
     KafkaError,
     topic::{TopicRef, topic_id},
@@ -23,12 +24,13 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
             check_change(call, place, repeated.contains(&(name, id)))?;
             if name.is_some_and(|name| !name.is_empty()) && id != Uuid::ZERO {
                 // They may belong to different topics.
+                call.checklist().waive();
                 return Err(KafkaError::new(ErrorCode::INVALID_REQUEST, "Give a topic's name or its id, not both"));
             }
             delete(call, &TopicRef::new(name.unwrap_or_default(), id)).await
         };
         let (name, topic_id, error) = match deleted.await {
-            Ok(row) => (Some(row.name.to_string().into()), topic_id(row.id), KafkaError::default()),
+            Ok(row) => (Some(row.name.to_string().into()), topic_id(&row), KafkaError::default()),
             Err(error) => (name.map(Into::into), id, error),
         };
         let response = ResponseTopic { name, topic_id, error_code: error.code, error_message: error.message };
@@ -47,8 +49,11 @@ async fn delete(call: Call<'_, impl Host>, topic: &TopicRef) -> Result<QueueRow,
     if let TopicRef::Id(_) = topic {
         call.authorize_by_id(&row.name).await?;
     }
-    let deleted =
-        call.unthrottled(async || call.storage().delete_topic(&call.credential(), row.name.clone()).await).await;
+    if topic.is_outdated(&row) {
+        return Err(topic.unknown().into());
+    }
+    let storage = call.storage_for(Resource::Topic(&row.name))?;
+    let deleted = call.unthrottled(async || storage.delete_topic(&call.credential(), row.name.clone()).await).await;
     let has_deleted = deleted.map_err(|refusal| call.refused(refusal))?;
     call.kafka.topics.forget(&call.credential(), &row);
     if has_deleted { Ok(row) } else { Err(topic.unknown().into()) }

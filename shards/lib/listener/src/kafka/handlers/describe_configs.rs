@@ -72,7 +72,10 @@ async fn entries(call: Call<'_, impl Host>, resource: &RequestResource<'_>) -> R
             return Ok(topic_entries(&topic.get().row.queue.options, call.kafka.config.direct_writes_obstacle));
         }
         GROUP => return Ok(config::group::describe(group_configs::read(call, name).await?.values).collect()),
-        BROKER if name.is_empty() || name == id.to_string() => return Ok(broker_entries(call)),
+        BROKER if name.is_empty() || name == id.to_string() => {
+            call.require(Resource::Cluster)?;
+            return Ok(broker_entries(call));
+        }
         BROKER => format!("Unexpected broker id, expected {id} or empty string, but received {name}"),
         other => format!("Resource type {other} has no configs: ask for a topic (2), a broker (4) or a group (32)"),
     };

@@ -79,7 +79,7 @@ async fn describe(
         if own.is_empty() {
             continue;
         }
-        let sizes = call.storage().partition_bytes(&call.credential(), row).await?;
+        let sizes = call.storage_for(Resource::Cluster)?.partition_bytes(&call.credential(), row).await?;
         let partitions = own.iter().map(|index| ResponsePartition {
             partition_index: index.cast_signed(),
             partition_size: sizes.get(index).map_or(0, |bytes| bytes.cast_signed()),

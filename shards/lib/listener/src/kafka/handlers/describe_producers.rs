@@ -72,7 +72,7 @@ async fn read(
         return Ok(Vec::new());
     }
     let partition = topic.get().partition(index);
-    let found = call.storage().producers(&call.credential(), partition).await;
+    let found = call.storage_for(Resource::Topic(&partition.name))?.producers(&call.credential(), partition).await;
     let producers = found.map_err(|refusal| call.refused(refusal))?.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     // The client asks again for the partitions that do not fit.
     if !memory.try_add_within_limit(call, producers.len() * PRODUCER_BYTES) {

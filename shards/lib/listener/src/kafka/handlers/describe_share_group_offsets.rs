@@ -9,7 +9,7 @@ use queen_kafka::{
 };
 use queen_model::{id::QueueId, kafka::groups::GroupId};
 use queen_wire::kafka::{
-    ErrorCode,
+    ErrorCode, Uuid,
     describe_share_group_offsets::{
         Request, RequestGroup, RequestTopic, Response, ResponseGroup, ResponsePartition, ResponseTopic,
     },
@@ -24,6 +24,7 @@ use crate::kafka::{
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Response<'a> {
     remove_repeats(&mut request.groups, |group| group.group_id).await;
+    call.prepare(request.groups.iter().map(|group| Resource::Group(group.group_id))).await;
     let (mut groups, mut memory) = (Vec::new(), ResponseMemory::default());
     for (place, group) in request.groups.into_iter().enumerate() {
         pacing::next_part().await;
@@ -38,7 +39,8 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a
 
 /// The topics in which a group has started.
 pub(super) async fn started_topics(call: Call<'_, impl Host>, group: &GroupId) -> Result<HashSet<QueueId>, ErrorCode> {
-    let offsets = call.storage().offsets(&call.credential(), group.clone(), None).await.map_err(refusal_code)?;
+    let storage = call.storage_for(Resource::Group(&group.name))?;
+    let offsets = storage.offsets(&call.credential(), group.clone(), None).await.map_err(refusal_code)?;
     Ok(offsets.iter().map(StoredOffsets::queue).collect())
 }
 
@@ -84,13 +86,13 @@ async fn describe_named<'a>(
         Ok(()) => (find(call, TopicRef::Name(topic_name.into())).await?, ErrorCode::NONE),
         Err(error) => (None, error.code),
     };
-    let id = topic.as_ref().map(|topic| topic.get().row.queue.id).unwrap_or_default();
-    if let Some(topic) = topic.filter(|_| started.contains(&id)) {
+    let topic_id = topic.as_ref().map_or(Uuid::ZERO, |topic| topic_id(&topic.get().row.queue));
+    if let Some(topic) = topic.filter(|topic| started.contains(&topic.get().row.queue.id)) {
         return read(call, group, &topic, partitions.into_iter()).await;
     }
     let partitions = partitions.into_iter().map(|index| ResponsePartition { error_code, ..unstarted(index) });
     let partitions = pacing::collect(partitions).await;
-    Ok(ResponseTopic { topic_name: topic_name.into(), topic_id: topic_id(id), partitions })
+    Ok(ResponseTopic { topic_name: topic_name.into(), topic_id, partitions })
 }
 
 async fn find(call: Call<'_, impl Host>, topic: TopicRef) -> Result<Option<Rc<TopicCopy>>, ErrorCode> {
@@ -105,7 +107,8 @@ async fn read<'a>(
     indexes: impl Iterator<Item = i32>,
 ) -> Result<ResponseTopic<'a>, ErrorCode> {
     let row = copy.get().row.clone();
-    let backlogs = call.storage().backlogs(&group.name, &row).await.map_err(refusal_code)?;
+    let storage = call.storage_for(Resource::Topic(&row.queue.name))?;
+    let backlogs = storage.backlogs(&group.name, &row).await.map_err(refusal_code)?;
     let partitions = indexes.map(|partition_index| {
         let topic = copy.get();
         let Ok(index) = topic.index(partition_index) else { return unstarted(partition_index) };
@@ -119,7 +122,7 @@ async fn read<'a>(
         }
     });
     let partitions = pacing::collect(partitions).await;
-    Ok(ResponseTopic { topic_name: row.queue.name.to_string().into(), topic_id: topic_id(row.queue.id), partitions })
+    Ok(ResponseTopic { topic_name: row.queue.name.to_string().into(), topic_id: topic_id(&row.queue), partitions })
 }
 
 fn unstarted<'a>(partition_index: i32) -> ResponsePartition<'a> {

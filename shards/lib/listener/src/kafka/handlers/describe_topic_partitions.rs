@@ -52,7 +52,7 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
         });
         response.topics.extend((room > 0).then(|| ResponseTopic {
             name: Some(name.to_owned().into()),
-            topic_id: topic_id(row.queue.id),
+            topic_id: topic_id(&row.queue),
             partitions: partitions.collect(),
             topic_authorized_operations: call.operations(Resource::Topic(name), true),
             ..Default::default()

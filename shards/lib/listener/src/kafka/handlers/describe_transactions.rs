@@ -42,8 +42,10 @@ async fn read(call: Call<'_, impl Host>, name: &str) -> Result<TransactionRow, E
     check_id(name).map_err(|_| NOT_FOUND)?;
     call.check_transaction_coordinator(name)?;
     let id = TransactionalId { tenant: call.tenant, name: name.into() };
-    let found = call.storage().transaction(&call.credential(), id).await;
-    found.map_err(|refusal| call.refused(refusal).code)?.ok_or(NOT_FOUND)
+    let found = call.storage_for(Resource::TransactionalId(name))?.transaction(&call.credential(), id).await;
+    let row = found.map_err(|refusal| call.refused(refusal).code)?.ok_or(NOT_FOUND)?;
+    call.expect_filter(ResourceType::Topic);
+    Ok(row)
 }
 
 async fn describe(call: Call<'_, impl Host>, name: &str) -> Result<Transaction<'static>, ErrorCode> {

@@ -1,6 +1,7 @@
 //! Reads and changes the configs of groups. They are not cached, so every broker serves them. As in Kafka, they may be
 //! set before their group exists, and outlast it.
 
+use queen_auth::Resource;
 use queen_kafka::{
     KafkaError,
     config::{Configs, group::ShareConfigs},
@@ -13,13 +14,16 @@ use crate::kafka::storage::{Cause, GroupConfigs, Refusal, Storage};
 impl<H: Host> Call<'_, H> {
     /// What a group's configs say about its fetches.
     pub(super) async fn share_configs(self, name: &str) -> Result<ShareConfigs, Refusal> {
-        Ok(ShareConfigs::of(&self.storage().group_configs(&self.credential(), name).await?.values))
+        Ok(ShareConfigs::of(
+            &self.storage_for(Resource::Group(name))?.group_configs(&self.credential(), name).await?.values,
+        ))
     }
 }
 
 /// The configs of a group that the client is authorized for.
 pub(super) async fn read(call: Call<'_, impl Host>, name: &str) -> Result<GroupConfigs, KafkaError> {
-    if !call.storage().has_share_groups().await.map_err(refused)? {
+    let storage = call.storage_for(Resource::Group(name))?;
+    if !storage.has_share_groups().await.map_err(refused)? {
         return Err(invalid(not_served("A group config")));
     }
     if call.group_id(name).is_err() {
@@ -27,7 +31,7 @@ pub(super) async fn read(call: Call<'_, impl Host>, name: &str) -> Result<GroupC
             "A group's name has 1 to {GROUP_CHARS_MAX} characters, and no control characters"
         )));
     }
-    call.storage().group_configs(&call.credential(), name).await.map_err(refused)
+    storage.group_configs(&call.credential(), name).await.map_err(refused)
 }
 
 /// Changes them. If another request changes them first, it starts over.
@@ -37,6 +41,7 @@ pub(super) async fn alter(
     validate_only: bool,
     change: impl Fn(&mut Configs) -> Result<(), KafkaError>,
 ) -> Result<(), KafkaError> {
+    let storage = call.storage_for(Resource::Group(name))?;
     for _ in 0..CONFIGURE_ATTEMPTS_MAX {
         let mut configs = read(call, name).await?;
         let before = configs.values.clone();
@@ -45,7 +50,7 @@ pub(super) async fn alter(
             return Ok(());
         }
         if configs.values == before
-            || call.storage().configure_group(&call.credential(), name, configs).await.map_err(refused)?
+            || storage.configure_group(&call.credential(), name, configs).await.map_err(refused)?
         {
             call.audit(name, ErrorCode::NONE);
             return Ok(());

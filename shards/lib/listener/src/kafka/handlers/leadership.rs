@@ -34,7 +34,7 @@ pub(super) async fn serve_epochs<'a>(call: Call<'_, impl Host>, request: epochs:
 fn end_of_epoch(topic: &Topic, request: &epochs::RequestPartition) -> Result<Option<EpochEnd>, ErrorCode> {
     let index = topic.index(request.partition)?;
     topic.check_leader_epoch(index, request.current_leader_epoch)?;
-    Ok(topic.epochs(index).end_of(request.leader_epoch, topic.watermarks(index).high))
+    Ok(topic.epochs(index).end_of(topic.log_epoch(index, request.leader_epoch), topic.watermarks(index).high))
 }
 
 /// If the request names no partitions, the response only lists those that have needed an election.

@@ -1,6 +1,6 @@
 //! ListConfigResources: the topics, the brokers, and the groups on which a config is set. Topics and groups need Describe.
 
-use queen_auth::{Access, Operation, Resource};
+use queen_auth::{Resource, ResourceType};
 use queen_kafka::topic::check_name;
 use queen_wire::kafka::{
     ErrorCode,
@@ -34,10 +34,13 @@ async fn list(call: Call<'_, impl Host>, types: &[i8]) -> Result<Vec<ConfigResou
     let is_wanted = |resource_type| types.is_empty() || types.contains(&resource_type);
     let entry = |resource_type, name: &str| ConfigResource { resource_name: name.to_owned().into(), resource_type };
     let (mut resources, credential) = (Vec::new(), call.credential());
-    let is_shown = |resource: Resource<'_>| call.client.authority().allows(Access::Read, Operation::Describe, resource);
+    let (storage, code_of) = (call.storage_for(Resource::Cluster)?, |refusal| call.refused(refusal).code);
     if is_wanted(GROUP) {
-        for name in call.storage().configured_groups(&credential).await.map_err(|it| call.refused(it).code)? {
-            resources.extend(is_shown(Resource::Group(&name)).then(|| entry(GROUP, &name)));
+        let names = storage.configured_groups(&credential).await.map_err(code_of)?;
+        call.expect_filter(ResourceType::Group);
+        let are_shown = call.describes_each(ResourceType::Group, names.iter().map(|name| &**name)).await;
+        for (name, is_shown) in names.iter().zip(are_shown.map_err(code_of)?) {
+            resources.extend(is_shown.then(|| entry(GROUP, name)));
             pacing::next_part().await;
         }
     }
@@ -45,9 +48,12 @@ async fn list(call: Call<'_, impl Host>, types: &[i8]) -> Result<Vec<ConfigResou
         resources.extend(call.kafka.view().cluster.nodes().iter().map(|node| entry(BROKER, &node.id.to_string())));
     }
     if is_wanted(TOPIC) {
-        let rows = call.kafka.topics.list(&credential).await.map_err(|it| call.refused(it).code)?;
-        for name in rows.iter().map(|row| &row.queue.name) {
-            resources.extend((check_name(name).is_ok() && is_shown(Resource::Topic(name))).then(|| entry(TOPIC, name)));
+        let rows = call.kafka.topics.list(&credential).await.map_err(code_of)?;
+        call.expect_filter(ResourceType::Topic);
+        let names = rows.iter().map(|row| &*row.queue.name);
+        let are_shown = call.describes_each(ResourceType::Topic, names.clone()).await;
+        for (name, is_shown) in names.zip(are_shown.map_err(code_of)?) {
+            resources.extend((is_shown && check_name(name).is_ok()).then(|| entry(TOPIC, name)));
             pacing::next_part().await;
         }
     }

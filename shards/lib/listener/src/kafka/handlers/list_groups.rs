@@ -25,13 +25,11 @@ async fn list(call: Call<'_, impl Host>, request: &Request<'_>) -> Result<Vec<Gr
     let passes = |filter: &[&str], word: &str| {
         filter.is_empty() || filter.iter().take(FILTERS_MAX).any(|wanted| wanted.eq_ignore_ascii_case(word))
     };
-    let stored = call.storage().list_groups(&call.credential()).await.map_err(refusal_code)?;
-    let are_shown = if call.allows(Resource::Cluster) {
-        vec![true; stored.len()]
-    } else {
-        let names = stored.iter().map(|(name, _)| name.as_str());
-        call.allows_each(ResourceType::Group, names).await.map_err(|error| error.code)?
-    };
+    call.checklist().waive();
+    let stored = call.kafka.storage().list_groups(&call.credential()).await.map_err(refusal_code)?;
+    call.expect_filter(ResourceType::Group);
+    let names = stored.iter().map(|(name, _)| name.as_str());
+    let are_shown = call.allows_each(ResourceType::Group, names).await.map_err(|error| error.code)?;
     let mut groups = Vec::new();
     for ((name, presence), _) in stored.iter().zip(are_shown).filter(|(_, is_shown)| *is_shown) {
         pacing::next_part().await;

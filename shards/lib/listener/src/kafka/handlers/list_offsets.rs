@@ -85,8 +85,9 @@ async fn find(
         return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
     }
     let partition = topic.get().partition(index);
+    let storage = call.storage_for(Resource::Topic(&partition.name))?;
     let found = call
-        .unthrottled(async || call.storage().find_by_time(&call.credential(), partition.clone(), head.id, target).await)
+        .unthrottled(async || storage.find_by_time(&call.credential(), partition.clone(), head.id, target).await)
         .await;
     let found = found.map_err(|refusal| call.refused(refusal).code)?.map_err(code_of)?;
     Ok(found.filter(|&(offset, _)| !reads_committed || offset < watermarks.stable))

@@ -58,10 +58,12 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
 
 async fn list(call: Call<'_, impl Host>, filter: &Filter<'_>) -> Result<Vec<Transaction<'static>>, ErrorCode> {
     call.check_roles().map_err(|error| error.code)?;
+    call.checklist().waive();
     let (mut memory, mut transactions, mut after) = (ResponseMemory::default(), Vec::new(), None);
     loop {
-        let page = call.storage().list_transactions(&call.credential(), after).await;
+        let page = call.kafka.storage().list_transactions(&call.credential(), after).await;
         let page = page.map_err(|refusal| call.refused(refusal).code)?;
+        call.expect_filter(ResourceType::TransactionalId);
         let mut page_bytes = 0;
         let names = page.iter().map(|listed| &*listed.name);
         let are_shown = call.allows_each(ResourceType::TransactionalId, names).await.map_err(|error| error.code)?;

@@ -1,21 +1,29 @@
 //! JoinGroup, SyncGroup, Heartbeat and LeaveGroup. They go to the group's coordinator as they are.
 
-use bytes::Bytes;
-use queen_fabric::budget::PoolPermit;
-use queen_kafka::group::{
-    GROUP_BYTES_MAX, Join, MEMBERS_MAX, MemberRef, Reply as GroupReply, SessionLimit, SyncRequest,
-};
-use queen_runtime::random;
-use queen_wire::kafka::{ErrorCode, heartbeat, join_group, leave_group, sync_group};
+use std::time::Duration;
 
-use super::{Call, Host, Reply, UNCHARGED_BYTES};
+use bytes::Bytes;
+use queen_auth::{Resource, ResourceType};
+use queen_fabric::budget::PoolPermit;
+use queen_kafka::{
+    group::{GROUP_BYTES_MAX, Join, MEMBERS_MAX, MemberRef, Reply as GroupReply, SessionLimit, SyncRequest},
+    topic::TopicRef,
+};
+use queen_runtime::{self as rt, random};
+use queen_wire::kafka::{ErrorCode, consumer_protocol, heartbeat, join_group, leave_group, sync_group};
+
+use super::{Call, Host, Reply, UNCHARGED_BYTES, for_each};
 use crate::kafka::{
     groups::{GroupAnswer, GroupRequest, UNAVAILABLE},
     storage::Storage,
+    topics::Freshness,
 };
 
 /// The first version of LeaveGroup that names several members.
 const BATCHED_LEAVE_VERSION: i16 = 3;
+
+/// How long a join waits for the use of its topics to be stored. After that, the first fetch stores it.
+const USE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) fn member(member_id: &str, instance_id: Option<&str>) -> MemberRef {
     MemberRef { member_id: member_id.to_owned(), instance_id: instance_id.map(str::to_owned) }
@@ -94,6 +102,7 @@ pub(super) async fn serve_join<'c, H: Host>(
     let refusal = |error_code| join_group::Response { error_code, member_id, ..Default::default() };
     // The type is stored as text.
     if request.protocol_type.contains('\0') {
+        call.checklist().waive();
         return Reply::Now(call.frame(&refusal(ErrorCode::INCONSISTENT_GROUP_PROTOCOL)));
     }
     if let Err(code) = call.own_group(request.group_id).await {
@@ -101,7 +110,10 @@ pub(super) async fn serve_join<'c, H: Host>(
     }
     report_session_timeout(call, request);
     if H::Storage::CHECKS_RIGHTS {
-        call.storage().note_group(&call.credential(), request.group_id);
+        call.kafka.storage().note_group(&call.credential(), request.group_id);
+    }
+    if request.member_id.is_empty() && request.protocol_type == consumer_protocol::PROTOCOL_TYPE {
+        let _in_time = rt::timeout(USE_TIMEOUT, use_topics(call, request)).await;
     }
     let protocols = request.protocols.iter().map(|protocol| (protocol.name, protocol.metadata));
     let Some((protocols, permit)) = copy_parts(call, protocols) else {
@@ -119,6 +131,24 @@ pub(super) async fn serve_join<'c, H: Host>(
         entropy: u128::from_ne_bytes(random::bytes()),
     };
     park(call, request.group_id, GroupRequest::Join(join, permit), |code| GroupReply::Join(refusal(code)))
+}
+
+/// Fixes the indexing of the topics that a new member subscribes to, and may describe.
+async fn use_topics(call: Call<'_, impl Host>, request: &join_group::Request<'_>) {
+    let subscription = request.protocols.first().map(|protocol| protocol.metadata).unwrap_or_default();
+    // A larger one would take the shard too long to read.
+    let is_read = subscription.len() <= UNCHARGED_BYTES && call.require(Resource::Group(request.group_id)).is_ok();
+    let names = is_read.then(|| consumer_protocol::subscribed_topics(subscription).ok()).flatten().unwrap_or_default();
+    let Ok(are_shown) = call.describes_each(ResourceType::Topic, names.iter().copied()).await else { return };
+    let (kafka, credential) = (call.kafka, &call.credential());
+    for_each(names.iter().zip(are_shown).filter(|(_, is_shown)| *is_shown), async |(&name, _)| {
+        let topic = TopicRef::Name(name.into());
+        let find = || kafka.topics.find(credential, &topic, Freshness::Cached);
+        if let Ok(Some(copy)) = call.client.unknown_topics.unless_known(kafka, credential, &topic, find).await {
+            kafka.topics.store_use(credential, &copy).await;
+        }
+    })
+    .await;
 }
 
 /// Names the setting for which the coordinator is going to refuse a join. The response has no room for that.
@@ -144,6 +174,7 @@ pub(super) fn serve_sync<'c>(call: Call<'c, impl Host>, request: &sync_group::Re
     let refusal = |error_code| sync_group::Response { error_code, ..Default::default() };
     let assignments = request.assignments.iter().map(|given| (given.member_id, given.assignment));
     let Some((assignments, permit)) = copy_parts(call, assignments) else {
+        call.checklist().waive();
         return Reply::Now(call.frame(&refusal(UNAVAILABLE)));
     };
     let sync = SyncRequest {

@@ -2,7 +2,7 @@
 
 use std::{cell::Cell, time::Duration};
 
-use queen_auth::{Access, Operation, Resource};
+use queen_auth::{Access, Resource, ResourceType};
 use queen_kafka::{
     KafkaError,
     cluster::Cluster,
@@ -101,7 +101,7 @@ fn describe(cluster: &Cluster, row: &TopicRow, width: u32) -> ResponseTopic<'sta
     });
     ResponseTopic {
         name: Some(row.queue.name.to_string().into()),
-        topic_id: topic_id(row.queue.id),
+        topic_id: topic_id(&row.queue),
         partitions: partitions.collect(),
         ..ResponseTopic::default()
     }
@@ -160,7 +160,7 @@ impl<'a> Found<'a> {
                 *topic = Err(ResponseTopic {
                     error_code: ErrorCode::LEADER_NOT_AVAILABLE,
                     name: Some(row.queue.name.to_string().into()),
-                    topic_id: topic_id(row.queue.id),
+                    topic_id: topic_id(&row.queue),
                     ..ResponseTopic::default()
                 });
             }
@@ -200,6 +200,7 @@ pub(super) async fn find_topics<'a>(
     if let Some(topics) = named {
         return Ok(Found::Named(named_topics(call, topics, allows_creation).await));
     }
+    call.checklist().waive();
     match all_topics(call).await {
         Ok(listed) => Ok(Found::All(listed)),
         // As in Kafka, a client is not shown what it may not describe.
@@ -211,7 +212,7 @@ pub(super) async fn find_topics<'a>(
 
 /// What a Metadata request is shown of all topics while its client is throttled, which is never an error.
 async fn list_while_throttled(call: Call<'_, impl Host>, pause_ms: u32) -> Option<TopicList> {
-    let last = call.storage().last_topics(call.tenant);
+    let last = call.kafka.storage().last_topics(call.tenant);
     if last.is_some() || pause_ms > THROTTLE_WAIT_MAX_MS {
         return last;
     }
@@ -221,8 +222,7 @@ async fn list_while_throttled(call: Call<'_, impl Host>, pause_ms: u32) -> Optio
 
 /// The topics that the client may list.
 pub(super) async fn all_topics(call: Call<'_, impl Host>) -> Result<Listed, Refusal> {
-    let authority = call.client.authority();
-    if matches!(authority, Authority::Roles) && !call.roles.allow(Access::Read) {
+    if matches!(call.client.authority(), Authority::Roles) && !call.roles.allow(Access::Read) {
         return Ok(Listed::default());
     }
     let rows = match call.kafka.topics.list(&call.credential()).await {
@@ -235,11 +235,11 @@ pub(super) async fn all_topics(call: Call<'_, impl Host>) -> Result<Listed, Refu
         }
         rows => rows?,
     };
+    call.expect_filter(ResourceType::Topic);
     if rows.len() >= TOPICS_LISTED_MAX {
         call.warn("left topics out of a Kafka response", format_args!("a list has at most {TOPICS_LISTED_MAX}"));
     }
-    let topics = rows.iter().map(|row| Resource::Topic(&row.queue.name));
-    let is_shown = match authority.allows_each(Access::Read, Operation::Describe, topics).await {
+    let is_shown = match call.describes_each(ResourceType::Topic, rows.iter().map(|row| &*row.queue.name)).await {
         Err(refusal @ Refusal { cause: Cause::Throttled { .. }, .. }) if call.api == Api::Metadata => {
             call.note_throttle(&refusal);
             return Ok(Listed { is_unknown: true, ..Listed::default() });
@@ -291,7 +291,7 @@ async fn named_topics<'a, H: Host>(
 async fn find(call: Call<'_, impl Host>, topic: &TopicRef, was_refused: &Cell<bool>) -> Result<TopicRow, KafkaError> {
     let last_known = || match topic {
         TopicRef::Name(name) if call.api == Api::Metadata && call.allows(Resource::Topic(name)) => {
-            let update = call.storage().last_topic(&call.credential(), name)?;
+            let update = call.storage_for(Resource::Topic(name)).ok()?.last_topic(&call.credential(), name)?;
             Some(Topic::new(update, call.kafka.config.default_partitions).row)
         }
         _ => None,

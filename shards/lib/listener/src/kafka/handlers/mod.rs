@@ -50,7 +50,7 @@ mod transaction;
 mod txn_offset_commit;
 mod users;
 
-use std::{collections::HashSet, fmt, hash::Hash, rc::Rc, time::Duration};
+use std::{collections::HashSet, fmt, hash::Hash, rc::Rc, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, future::LocalBoxFuture};
@@ -69,6 +69,7 @@ use queen_wire::kafka::{Api, DecodeError, ErrorCode, Replacements, RequestHeader
 pub(super) use self::{fetch::IdleFetch, produce::ProducerState, sasl::SaslState};
 use super::{
     Authority, GroupResult, Host, Kafka,
+    checklist::Right,
     client::{Client, Principal},
     groups::{GroupRequest, UNAVAILABLE, refusal_code},
     pacing,
@@ -175,7 +176,11 @@ impl<H: Host> Copy for Call<'_, H> {}
 /// Serves a frame.
 pub(super) async fn handle<'c>(client: &'c Client<'c, impl Host>, frame: Bytes) -> Result<Reply<'c>, Hangup> {
     let mut memory = None;
-    let reply = dispatch(client, frame, &mut memory).await?;
+    let reply = match dispatch(client, frame, &mut memory).await {
+        // It may have yet to ask its coordinator.
+        Ok(Reply::Parked(rest)) => Reply::Parked(Box::pin(async move { unless_unchecked(client, rest.await) })),
+        reply => unless_unchecked(client, reply)?,
+    };
     client.unknown_topics.clear();
     Ok(match (reply, memory) {
         (Reply::AfterCommit(rest), Some(memory)) => Reply::AfterCommit(Box::pin(async move {
@@ -184,6 +189,17 @@ pub(super) async fn handle<'c>(client: &'c Client<'c, impl Host>, frame: Bytes) 
         })),
         (reply, _) => reply,
     })
+}
+
+/// Ends the connection in place of a reply whose handler has left out a check. No other refusal suits every request.
+fn unless_unchecked<'c>(client: &Client<'_, impl Host>, reply: Result<Reply<'c>, Hangup>) -> Result<Reply<'c>, Hangup> {
+    match (client.checklist.finish(), reply) {
+        (Err(right), Ok(_)) => Err(Hangup::fault(
+            "refused a Kafka request for a bug in the broker",
+            format_args!("its handler has not checked {right}"),
+        )),
+        (_, reply) => reply,
+    }
 }
 
 async fn dispatch<'c>(
@@ -212,6 +228,11 @@ async fn dispatch<'c>(
     *call.kafka.counters.borrow_mut().requests.entry(api.name()).or_default() += 1;
     client.throttle.asked_ms.set(0);
     client.denial.take();
+    call.begin_checklist();
+    if api == Api::Fetch {
+        // Its topics may be those of a session, or of the last fetch.
+        call.checklist().waive();
+    }
     if call.needs_consent() {
         Box::pin(call.ask_for_consent()).await;
     }
@@ -310,11 +331,7 @@ async fn dispatch<'c>(
     Ok(Reply::Now(response))
 }
 
-impl<'c, H: Host> Call<'c, H> {
-    fn storage(self) -> &'c H::Storage {
-        self.kafka.storage()
-    }
-
+impl<H: Host> Call<'_, H> {
     fn credential(self) -> Credential {
         self.client.credential()
     }
@@ -356,18 +373,33 @@ impl<'c, H: Host> Call<'c, H> {
         principal.quota(flow, client_id.unwrap_or_default())
     }
 
+    /// Looks up a topic whose name is checked, or an id. The topic that this leads to has to be checked afterwards.
+    async fn look_up<T>(
+        self,
+        topic: &TopicRef,
+        find: impl AsyncFnOnce() -> Result<Option<T>, Refusal>,
+        name_of: impl FnOnce(&T) -> Arc<str>,
+    ) -> Result<Option<T>, Refusal> {
+        if let TopicRef::Name(name) = topic {
+            self.require(Resource::Topic(name))?;
+        }
+        let found = self.client.unknown_topics.unless_known(self.kafka, &self.credential(), topic, find).await?;
+        if let (TopicRef::Id(_), Some(found)) = (topic, &found) {
+            self.checklist().expect(Right::Use(Resource::Topic(&name_of(found))));
+        }
+        Ok(found)
+    }
+
     async fn find_topic(self, topic: &TopicRef, freshness: Freshness) -> Result<Option<Rc<TopicCopy>>, Refusal> {
         let credential = self.credential();
-        let find = || self.kafka.topics.find(&credential, topic, freshness);
-        self.client.unknown_topics.unless_known(self.kafka, &credential, topic, find).await
+        self.look_up(topic, || self.kafka.topics.find(&credential, topic, freshness), |copy| copy.name()).await
     }
 
     /// The row of a topic, for a request that only needs to know whether it exists.
     async fn topic_row(self, topic: &TopicRef) -> Result<Option<QueueRow>, KafkaError> {
         let credential = self.credential();
         let find = || self.unthrottled(|| self.kafka.topics.row(&credential, topic));
-        let found = self.client.unknown_topics.unless_known(self.kafka, &credential, topic, find).await;
-        found.map_err(|refusal| self.refused(refusal))
+        self.look_up(topic, find, |row| Arc::clone(&row.name)).await.map_err(|refusal| self.refused(refusal))
     }
 
     /// Finds a topic, whatever the client may do with it.
@@ -381,7 +413,8 @@ impl<'c, H: Host> Call<'c, H> {
     async fn authorize_by_name(self, topic: &TopicRef) -> Result<(), KafkaError> {
         match topic {
             TopicRef::Name(name) => self.authorize(Resource::Topic(name)).await,
-            TopicRef::Id(_) => self.check_roles(),
+            // There may be no such topic.
+            TopicRef::Id(_) => self.check_roles().inspect(|()| self.checklist().waive()),
         }
     }
 
@@ -396,6 +429,9 @@ impl<'c, H: Host> Call<'c, H> {
         let copy = self.existing_topic(topic, freshness).await?;
         if let TopicRef::Id(_) = topic {
             self.authorize_by_id(&copy.name()).await?;
+        }
+        if topic.is_outdated(&copy.get().row.queue) {
+            return Err(topic.unknown().into());
         }
         self.client.topic.set(self.client.topic.take().or_else(|| Some(copy.get().row.queue.name.clone())));
         Ok(copy)
@@ -423,7 +459,25 @@ impl<'c, H: Host> Call<'c, H> {
             pacing::next_part().await;
         }
         let freshness = if complete.is_some() { Freshness::Identity } else { Freshness::Confirmed };
-        self.topic(&topic, freshness).await.map_err(|error| error.code)
+        let copy = self.topic(&topic, freshness).await.map_err(|error| error.code)?;
+        self.store_use(&copy).await;
+        Ok(copy)
+    }
+
+    /// Fixes the indexing of a topic, before the client first relies on it.
+    async fn store_use(self, copy: &TopicCopy) {
+        if copy.awaits_use(self.kafka.host.now_ms()) && self.require(Resource::Topic(&copy.name())).is_ok() {
+            self.kafka.topics.store_use(&self.credential(), copy).await;
+        }
+    }
+
+    /// The same for several topics at a time.
+    async fn store_uses(self, copies: impl Iterator<Item = &Rc<TopicCopy>>) {
+        let now_ms = self.kafka.host.now_ms();
+        let unused = Vec::from_iter(copies.filter(|copy| copy.awaits_use(now_ms)));
+        if !unused.is_empty() {
+            Box::pin(for_each(unused, async |copy| self.store_use(copy).await)).await;
+        }
     }
 
     /// Changes the options of a topic by the patch that `plan` makes for it. If another request changes them first, it
@@ -442,8 +496,8 @@ impl<'c, H: Host> Call<'c, H> {
                 return Ok(());
             }
             patch.topic.based_on = Some(Box::new(queue.options.clone()));
-            let configure =
-                async || self.storage().configure_topic(&self.credential(), queue.clone(), patch.clone()).await;
+            let storage = self.storage_for(Resource::Topic(name))?;
+            let configure = async || storage.configure_topic(&self.credential(), queue.clone(), patch.clone()).await;
             if self.unthrottled(configure).await.map_err(|refusal| self.refused(refusal))? {
                 self.audit(name, ErrorCode::NONE);
                 let changed = self.topic(&topic, Freshness::Confirmed).await?;
@@ -484,13 +538,25 @@ impl<'c, H: Host> Call<'c, H> {
     /// What the store has of such a group.
     async fn stored_group(self, name: &str) -> Result<Presence, ErrorCode> {
         self.own_group(name).await?;
-        let found = self.storage().group(&self.credential(), name).await;
+        let found = self.storage_for(Resource::Group(name))?.group(&self.credential(), name).await;
         found.map_err(refusal_code)?.ok_or(ErrorCode::GROUP_ID_NOT_FOUND)
     }
 
     async fn ask_group(self, name: &str, request: GroupRequest) -> GroupResult {
         let group = self.own_group(name).await?;
-        self.kafka.ask_group(self.credential(), &self.client.authority(), group, request).await
+        self.require(Resource::Group(name))?;
+        match &request {
+            GroupRequest::Stage { stage, .. } => self.require(Resource::TransactionalId(&stage.id))?,
+            GroupRequest::ConsumerHeartbeat(heartbeat) => {
+                for topic in heartbeat.topic_names() {
+                    self.require(Resource::Topic(topic))?;
+                    pacing::next_part().await;
+                }
+            }
+            // The offsets in the others come from the copies of their topics.
+            _ => {}
+        }
+        self.kafka.ask_group(self.credential(), (&self.client.authority(), self.checklist()), group, request).await
     }
 
     /// The error for a refusal of storage. If that may pass, the code is one that clients retry for this kind of
@@ -608,6 +674,7 @@ async fn remove_repeats<P: Send, K: Hash + Eq>(parts: &mut Vec<P>, key: impl Fn(
 fn check_change(call: Call<'_, impl Host>, place: usize, is_repeated: bool) -> Result<(), KafkaError> {
     call.check_roles()?;
     if is_repeated {
+        call.checklist().waive();
         return Err(KafkaError::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name."));
     }
     if place >= CHANGES_MAX {

@@ -83,9 +83,10 @@ async fn find_topic(
     if generation < 0 {
         return call.confirmed_topic(topic.name, indexes).await;
     }
-    call.topic_with(&TopicRef::Name(topic.name.into()), indexes.max(), Freshness::Cached)
-        .await
-        .map_err(|error| error.code)
+    let found = call.topic_with(&TopicRef::Name(topic.name.into()), indexes.max(), Freshness::Cached).await;
+    let copy = found.map_err(|error| error.code)?;
+    call.store_use(&copy).await;
+    Ok(copy)
 }
 
 impl Commit {
@@ -123,7 +124,8 @@ impl Commit {
             // Rows are only created for a client that may commit.
             commit(Vec::new()).await?;
             let (partitions, writes): (_, Vec<_>) = step.iter().cloned().unzip();
-            let ids = call.storage().create_partitions(&call.credential(), partitions).await.map_err(refusal_code)?;
+            let storage = call.storage_for(Resource::Group(group))?;
+            let ids = storage.create_partitions(&call.credential(), partitions).await.map_err(refusal_code)?;
             for (write, id) in writes.into_iter().zip(ids) {
                 // If the topic is gone, the client's next attempt is told so.
                 offsets.push(OffsetWrite { partition: Some(id.ok_or(UNAVAILABLE)?), ..write });

@@ -60,7 +60,8 @@ async fn delete<'a>(call: Call<'_, impl Host>, request: &Request<'a>) -> Result<
 /// Whether a group's members are at a facade while this is a listener, or the reverse. Fails if they are no consumers.
 async fn has_consumers_elsewhere(call: Call<'_, impl Host>, name: &str) -> Result<bool, ErrorCode> {
     let stored = call.stored_group(name).await?;
-    if !call.storage().has_live_members(&call.credential(), name, &stored).await.map_err(refusal_code)? {
+    let storage = call.storage_for(Resource::Group(name))?;
+    if !storage.has_live_members(&call.credential(), name, &stored).await.map_err(refusal_code)? {
         return Ok(false);
     }
     match call.ask_group(name, GroupRequest::Describe).await? {

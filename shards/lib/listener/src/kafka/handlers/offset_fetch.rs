@@ -5,6 +5,10 @@
 //! With `require_stable`, a partition whose next offset waits for a transaction has an error, and the client asks again.
 //!
 //! A member that names its epoch has that checked, if it asks its coordinator.
+//!
+//! A ranked topic gets a partition with each new name, which already has a record when a group hears of it. So where a
+//! group has no offset in a partition that was made after its first join, it gets the log's start. A consumer that resets to
+//! the latest offset would skip those records.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -12,14 +16,15 @@ use std::{
     sync::Arc,
 };
 
-use queen_auth::{Resource, ResourceType};
-use queen_kafka::topic::{StoredOffsets, TopicRef};
+use queen_auth::Resource;
+use queen_kafka::topic::{StoredOffsets, Topic, TopicRef};
 use queen_model::{
     id::{PartitionId, QueueId},
     kafka::{
         groups::{CommittedOffset, GroupId},
         transactions::UnstableOffsets,
     },
+    options::Indexing,
 };
 use queen_wire::kafka::{
     ErrorCode,
@@ -52,12 +57,33 @@ const LIMITS: &str = "a response may take 100 MiB, and a sixteenth of a memory l
 /// A group's offsets as the store has them.
 #[derive(Default)]
 struct Stored {
-    /// By the name of their topic, with the row of each of its partitions.
-    topics: BTreeMap<Arc<str>, (Vec<Option<PartitionId>>, StoredOffsets)>,
+    /// By the name of their topic.
+    topics: BTreeMap<Arc<str>, StoredTopic>,
     /// Empty unless the request requires stable offsets.
     unstable: UnstableOffsets,
     /// The topics that are asked for, but that the client may not describe.
     forbidden: HashSet<Box<str>>,
+}
+
+/// Those in one topic.
+struct StoredTopic {
+    /// The row of each of its partitions.
+    rows: Vec<Option<PartitionId>>,
+    offsets: StoredOffsets,
+    /// Where the group starts in partitions that are younger than it, by index.
+    starts: Vec<(u32, u64)>,
+}
+
+impl StoredTopic {
+    /// The topic's queue, and the offsets by index.
+    fn by_index(self) -> (QueueId, BTreeMap<u32, CommittedOffset>) {
+        let (queue, mut offsets) = (self.offsets.queue(), self.offsets.by_index(&self.rows));
+        for (index, start) in self.starts {
+            pacing::count_part();
+            offsets.entry(index).or_insert_with(|| CommittedOffset::bare(start));
+        }
+        (queue, offsets)
+    }
 }
 
 /// A response in the making.
@@ -160,7 +186,8 @@ async fn answer<'a>(
     let group = call.group(group).await?;
     if count_partitions(wanted) < room.offsets() {
         let stored = read(call, group, wanted, *requires_stable).await?;
-        let stored_parts: usize = stored.topics.values().map(|(rows, offsets)| rows.len() + offsets.count()).sum();
+        let stored_parts: usize =
+            stored.topics.values().map(|it| it.rows.len() + it.offsets.count() + it.starts.len()).sum();
         let parts = stored_parts + count_partitions(wanted) + wanted.map_or(0, <[_]>::len);
         let fit_all = || match wanted {
             Some(wanted) => fit(named_topics(wanted, stored, ErrorCode::NONE), *room),
@@ -218,8 +245,7 @@ fn named_topics<'a>(
         });
         let error_code =
             if stored.forbidden.contains(name) { ErrorCode::TOPIC_AUTHORIZATION_FAILED } else { error_code };
-        let found = stored.topics.remove(name).map(|(rows, offsets)| (offsets.queue(), offsets.by_index(&rows)));
-        let (queue, mut offsets) = found.unwrap_or_default();
+        let (queue, mut offsets) = stored.topics.remove(name).map(StoredTopic::by_index).unwrap_or_default();
         let partitions = indexes.into_iter().map(|index| match index.cast_unsigned() {
             index if stored.unstable.contains(&(queue, index)) => unstable_entry(index),
             index => entry(index, offsets.remove(&index), error_code),
@@ -229,9 +255,9 @@ fn named_topics<'a>(
 }
 
 fn all_topics<'a>(Stored { topics, unstable, .. }: Stored) -> impl Iterator<Item = ResponseTopic<'a>> {
-    let topics = topics.into_iter().map(move |(name, (rows, offsets))| {
-        let (queue, offsets) = (offsets.queue(), offsets.by_index(&rows).into_iter());
-        let partitions = offsets.map(|(index, offset)| {
+    let topics = topics.into_iter().map(move |(name, topic)| {
+        let (queue, offsets) = topic.by_index();
+        let partitions = offsets.into_iter().map(|(index, offset)| {
             let is_unstable = unstable.contains(&(queue, index));
             if is_unstable { unstable_entry(index) } else { entry(index, Some(offset), ErrorCode::NONE) }
         });
@@ -265,7 +291,7 @@ async fn read(
     requires_stable: bool,
 ) -> Result<Stored, ErrorCode> {
     let names = wanted.unwrap_or_default().iter().map(|topic| topic.name);
-    let are_allowed = call.allows_each(ResourceType::Topic, names.clone()).await.map_err(|error| error.code)?;
+    let are_allowed = call.authorize_topics(names.clone()).await.map_err(|error| error.code)?;
     let (mut allowed, mut forbidden) = (Vec::new(), HashSet::new());
     for (name, is_allowed) in names.zip(are_allowed) {
         if is_allowed {
@@ -276,7 +302,7 @@ async fn read(
         pacing::next_part().await;
     }
     let named = find_all(call, allowed.into_iter().map(|name| TopicRef::Name(name.into()))).await?;
-    let (storage, credential) = (call.storage(), call.credential());
+    let (storage, credential) = (call.storage_for(Resource::Group(&group.name))?, call.credential());
     // Read before the cursors. The other way round, a commit in between would be in neither.
     let unstable = if requires_stable {
         storage.unstable_offsets(&credential, group.clone()).await.map_err(refusal_code)?
@@ -284,24 +310,45 @@ async fn read(
         UnstableOffsets::new()
     };
     let queues = wanted.map(|_| named.keys().copied().collect());
-    let mut stored = storage.offsets(&credential, group, queues).await.map_err(refusal_code)?;
+    let mut stored = storage.offsets(&credential, group.clone(), queues).await.map_err(refusal_code)?;
     // A group's first offsets in a topic may be unstable too.
     let mut listed: HashSet<_> = stored.iter().map(StoredOffsets::queue).collect();
     let first = unstable.iter().filter(|(queue, _)| named.contains_key(queue) && listed.insert(*queue));
     stored.extend(first.map(|&(queue, _)| StoredOffsets::empty(queue)));
+    let is_ranked = |topic: &TopicCopy| topic.get().row.indexing() == Indexing::Ranked;
+    let ranked = named.iter().filter(|(queue, topic)| is_ranked(topic) && listed.insert(**queue));
+    stored.extend(ranked.map(|(&queue, _)| StoredOffsets::empty(queue)));
     // Read after the cursors, the topics have the partitions of all of them.
-    let mut topics = find_all(call, stored.iter().map(|offsets| TopicRef::Id(offsets.queue()))).await?;
+    let topics = find_all(call, stored.iter().map(|offsets| TopicRef::Id(offsets.queue()))).await;
+    let mut topics = topics.inspect_err(|_| call.checklist().forget_due())?;
+    let mut first_join_ms = None;
+    if topics.values().any(|topic| is_ranked(topic)) {
+        let found = storage.first_join_ms(&credential, group).await;
+        first_join_ms = found.map_err(refusal_code).inspect_err(|_| call.checklist().forget_due())?;
+    }
     let mut by_name = BTreeMap::<Arc<str>, _>::new();
     for offsets in stored {
         let Some(topic) = topics.remove(&offsets.queue()) else { continue };
         let (name, indexes) = (Arc::clone(&topic.get().row.queue.name), topic.get().row.indexes);
         let rows = pacing::collect((0..indexes).map(|index| topic.get().head(index).map(|head| head.id))).await;
-        by_name.insert(name, (rows, offsets));
+        let mut starts = Vec::new();
+        if let Some(joined_ms) = first_join_ms.filter(|_| is_ranked(&topic)) {
+            let width = topic.get().width();
+            let all = (0..width).map(|index| Some((index, start_if_newer(&topic.get(), index, joined_ms)?)));
+            starts.extend(pacing::collect(all).await.into_iter().flatten());
+        }
+        by_name.insert(name, StoredTopic { rows, offsets, starts });
     }
-    let are_shown = call.allows_each(ResourceType::Topic, by_name.keys().map(|name| &**name)).await;
+    let are_shown = call.authorize_topics(by_name.keys().map(|name| &**name)).await;
     let mut are_shown = are_shown.map_err(|error| error.code)?.into_iter();
     by_name.retain(|_, _| are_shown.next() == Some(true));
     Ok(Stored { topics: by_name, unstable, forbidden })
+}
+
+/// The start of a partition's log, unless it was made before this time. Its id says when, by the store's clock.
+fn start_if_newer(topic: &Topic, index: u32, since_ms: u64) -> Option<u64> {
+    let Some(head) = topic.head(index) else { return Some(0) };
+    head.id.v7_ms().is_some_and(|made_ms| made_ms >= since_ms).then_some(head.watermarks.log_start)
 }
 
 /// Those of the topics that exist.

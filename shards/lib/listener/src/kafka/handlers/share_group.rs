@@ -2,6 +2,7 @@
 //!
 //! Both requests are subsets of those for the type `consumer`, whose handlers serve them.
 
+use queen_auth::Resource;
 use queen_contracts::Feature;
 use queen_kafka::{KafkaError, topic::StoredOffsets};
 use queen_model::kafka::groups::{GroupType, Presence};
@@ -29,7 +30,7 @@ pub(super) fn is_needed_for(api: Api) -> bool {
 
 /// Ends the connection unless there are share groups, as for any request that is not listed.
 pub(super) async fn check_served(call: Call<'_, impl Host>) -> Result<(), Hangup> {
-    match call.storage().has_share_groups().await {
+    match call.kafka.storage().has_share_groups().await {
         Ok(true) => Ok(()),
         Ok(false) => Err(Hangup::fault("unsupported Kafka request", not_served(call.api.name()))),
         Err(_) => Err(Hangup::Routine("the store's features are not known yet")),
@@ -50,7 +51,8 @@ impl<H: Host> Call<'_, H> {
 
     /// Checks in the store that no consumers have used a group. Any broker can do that.
     pub(super) async fn check_share_group(self, name: &str) -> Result<(), KafkaError> {
-        let (group, storage, credential) = (self.group_id(name)?, self.storage(), self.credential());
+        let (group, storage, credential) =
+            (self.group_id(name)?, self.storage_for(Resource::Group(name))?, self.credential());
         let is_taken = match storage.group(&credential, name).await.map_err(refusal_code)? {
             None | Some(Presence { group_type: GroupType::Share, .. }) => false,
             // Consumers that choose their partitions commit without joining.

@@ -32,7 +32,7 @@ const REFUSED: &str = "refused a transactional Kafka producer";
 impl<H: Host> Call<'_, H> {
     /// Checks that the store may have transactions.
     pub(super) async fn check_transactions_are_on(self) -> Result<(), KafkaError> {
-        match self.storage().has_transactions(&self.credential()).await {
+        match self.kafka.storage().has_transactions(&self.credential()).await {
             Ok(true) => return Ok(()),
             Ok(false) => {}
             Err(refusal) if refusal.cause == Cause::Forbidden => {
@@ -78,11 +78,15 @@ impl<H: Host> Call<'_, H> {
 
     /// Applies a producer's call to the row of its id.
     pub(super) async fn transact(self, id: TransactionalId, call: TransactionCall) -> Result<Accepted, ErrorCode> {
+        if let TransactionCall::AddGroup(_, group) | TransactionCall::CheckGroup(_, group) = &call {
+            self.require(Resource::Group(group))?;
+        }
+        let storage = self.storage_for(Resource::TransactionalId(&id.name))?;
         let (credential, mut exchange) = (self.credential(), Exchange::new(id, call, rt::random::number()));
         let exchanged = rt::timeout(EXCHANGE_TIMEOUT, async {
             let mut request = exchange.first_request();
             loop {
-                let answer = self.storage().transact(&credential, request).await;
+                let answer = storage.transact(&credential, request).await;
                 match exchange.advance(answer.map_err(|refusal| self.refused(refusal).code)?) {
                     Next::Ask(next) => request = next,
                     Next::Done(result) => return result.map_err(|refusal| self.code_for(refusal)),

@@ -30,7 +30,7 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
         &Err(code @ (FORBIDDEN | ErrorCode::GROUP_AUTHORIZATION_FAILED)) => Err(code),
         Err(code) => Err(call.authorize(Resource::Topic(name)).await.map_or_else(|error| error.code, |()| *code)),
     });
-    let (transaction, copies) = join(async { find_transaction(call, &request, id.clone()?).await }, copies).await;
+    let (copies, transaction) = join(copies, async { find_transaction(call, &request, id.clone()?).await }).await;
     let (mut commit, mut topics) = (Commit::default(), Vec::new());
     for (RequestTopic { name, partitions }, copy) in request.topics.iter().zip(copies) {
         pacing::next_part().await;

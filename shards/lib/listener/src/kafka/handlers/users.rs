@@ -24,6 +24,7 @@ impl<H: Host> Call<'_, H> {
     pub(super) async fn administrator(self, message: &'static str) -> Result<Principal, KafkaError> {
         let Authority::Users(principal) = self.client.authority() else {
             self.check_roles()?;
+            self.checklist().waive();
             return Err(KafkaError { code: ErrorCode::SECURITY_DISABLED, message: Some(message.into()) });
         };
         self.authorize(Resource::Cluster).await.map(|()| principal)
@@ -36,7 +37,7 @@ impl<H: Host> Call<'_, H> {
             _ => Err(too_large(format_args!("A request makes at most {CHANGES_MAX} changes"))),
         });
         checked.inspect_err(|error| {
-            if self.storage().users().is_some() {
+            if self.kafka.storage().users().is_some() {
                 self.audit("", error.code);
             }
         })
@@ -50,7 +51,11 @@ impl<H: Host> Call<'_, H> {
     ) -> Vec<Result<Edited, KafkaError>> {
         let mut edits = Vec::new();
         let checks = pacing::collect(checked.into_iter().map(|edit| edit.map(|edit| edits.push(edit)))).await;
-        let edited = if edits.is_empty() { Ok(Vec::new()) } else { self.storage().edit_users(by, edits).await };
+        let edited = match self.storage_for(Resource::Cluster) {
+            Ok(_) if edits.is_empty() => Ok(Vec::new()),
+            Ok(storage) => storage.edit_users(by, edits).await,
+            Err(unchecked) => Err(unchecked.into()),
+        };
         let mut edited = edited.map(Vec::into_iter).map_err(|refusal| {
             let is_final = refusal.cause == Cause::Forbidden;
             let code = if is_final { ErrorCode::POLICY_VIOLATION } else { ErrorCode::REQUEST_TIMED_OUT };

@@ -60,6 +60,12 @@ impl Client {
         wire::decode_response(&self.frame, self.version).expect("a valid response").1
     }
 
+    /// Sends an encoded request. Returns whether a response begins, and not the end of the connection.
+    pub(super) fn gets_response(mut self, request: &[u8]) -> bool {
+        self.stream.write_all(request).expect("the connection is open");
+        self.stream.read(&mut [0]).expect("a response or the end") > 0
+    }
+
     pub(super) fn ask<'a, 's, R: ResponseBody<'s>>(&'s mut self, version: i16, request: &impl RequestBody<'a>) -> R {
         self.send(version, request);
         self.receive()

@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use queen_auth::Roles;
+use queen_auth::{ResourceType, Roles};
 use queen_contracts::DurableUsage;
 use queen_ids::TenantId;
 use queen_kafka::topic::StoredOffsets;
@@ -62,6 +62,7 @@ struct State {
     /// What every charge finds, and the records that are charged.
     debt: Debt,
     charged_records: u64,
+    taken_out: Option<ResourceType>,
 }
 
 struct Topic {
@@ -105,6 +106,11 @@ impl Memory {
     /// Has another producer take the transactional id just before the next offsets are staged.
     pub(super) fn fence_before_next_stage(&self) {
         self.state().fences_before_next_stage = true;
+    }
+
+    /// Has the handlers behave as if their checks on this type of resource were taken out.
+    pub(super) fn take_out_checks(&self, of: Option<ResourceType>) {
+        self.state().taken_out = of;
     }
 
     pub(super) fn set_debt(&self, debt: Debt) {
@@ -251,6 +257,15 @@ fn batch(bytes: &[u8]) -> RecordBatch<'_> {
 }
 
 impl Storage for Memory {
+    fn takes_out_checks(&self, of: ResourceType) -> bool {
+        self.state().taken_out == Some(of)
+    }
+
+    /// Their requests get as far as their first call.
+    async fn has_share_groups(&self) -> Result<bool, Refusal> {
+        Ok(true)
+    }
+
     /// A token begins with its tenant.
     async fn authenticate(&self, login: Login<'_>) -> Result<Bearer, Refusal> {
         let tenant = login.token.split_once(' ').and_then(|(tenant, _)| TenantId::parse(tenant.as_bytes()));
@@ -384,6 +399,7 @@ impl Storage for Memory {
     fn append(
         &self,
         credential: &Credential,
+        _: &crate::kafka::Authority,
         _: Option<ProduceTransaction>,
         parts: Vec<ProducePart>,
         _: Duration,

@@ -1,6 +1,7 @@
 //! The whole listener, over a real socket, on a storage in memory. There is no ephemeral engine and no store role.
 
 mod budget;
+mod checklist;
 mod client;
 mod groups;
 mod listener;

@@ -312,6 +312,8 @@ pub struct Group {
     pub generation: i32,
     /// Its type when it last had a member.
     pub group_type: GroupType,
+    /// When it first had one, in milliseconds since 1970. An older facade drops this.
+    pub first_join_ms: Option<u64>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -323,6 +325,8 @@ struct GroupJson {
     generation: i32,
     #[serde(default, rename = "groupType", skip_serializing_if = "is_classic")]
     group_type: GroupType,
+    #[serde(rename = "firstJoinMs", skip_serializing_if = "Option::is_none")]
+    first_join_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     group: Option<String>,
 }
@@ -342,6 +346,7 @@ impl Group {
             protocol_type: bounded(value.pt).into(),
             generation: value.generation,
             group_type: value.group_type,
+            first_join_ms: value.first_join_ms,
         };
         (group.key() == key).then_some(group)
     }
@@ -356,7 +361,8 @@ impl Group {
     #[must_use]
     pub fn value(&self, now_ms: u64) -> Vec<u8> {
         let (pt, group) = (Some(self.protocol_type.to_string()), name_for_value(&self.key(), &self.name));
-        to_json(&GroupJson { pt, ts: now_ms, generation: self.generation, group_type: self.group_type, group })
+        let Self { generation, group_type, first_join_ms, .. } = *self;
+        to_json(&GroupJson { pt, ts: now_ms, generation, group_type, first_join_ms, group })
     }
 
     /// Its presence while it is not [`Live`].
@@ -551,6 +557,7 @@ mod tests {
                 protocol_type: "consumer".into(),
                 generation: 4,
                 group_type: GroupType::Consumer,
+                first_join_ms: Some(3),
             };
             let live = Live { name: Arc::clone(&stored.name), presence: stored.presence(), fresh_ms: 5 };
             assert!(stored.key().len().max(live.key().len()) <= KEY_BYTES_MAX);

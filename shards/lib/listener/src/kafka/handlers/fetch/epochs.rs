@@ -4,10 +4,15 @@ use queen_kafka::topic::Topic;
 use queen_model::kafka::{epochs::EpochEnd, request::ConsumerState};
 use queen_wire::kafka::fetch::{EpochEndOffset, RequestPartition};
 
-/// What a request says of its consumer.
-pub(super) fn consumer_of(request: &RequestPartition, reads_committed: bool) -> ConsumerState {
-    let [current_epoch, last_epoch] =
-        [request.current_leader_epoch, request.last_fetched_epoch].map(|epoch| (epoch >= 0).then_some(epoch));
+/// What a request says of its consumer, in the epochs of the partition's log.
+pub(super) fn consumer_of(
+    request: &RequestPartition,
+    topic: &Topic,
+    index: u32,
+    reads_committed: bool,
+) -> ConsumerState {
+    let [current_epoch, last_epoch] = [request.current_leader_epoch, request.last_fetched_epoch]
+        .map(|epoch| (epoch >= 0).then(|| topic.log_epoch(index, epoch)));
     ConsumerState { reads_committed, current_epoch, last_epoch, ..ConsumerState::default() }
 }
 

@@ -14,7 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use queen_auth::{Protocol, Quota, ResourceType};
+use queen_auth::{Protocol, Quota, Resource, ResourceType};
 use queen_coop as coop;
 use queen_kafka::{
     session::{FetchPartition, FetchSet, FetchTopic, positions_hash},
@@ -174,6 +174,7 @@ async fn gather(
         for topic in &set.topics {
             round.add_topic(call, topic, freshness).await;
         }
+        call.store_uses(round.seen.iter().map(|(copy, _)| copy)).await;
         round.read(call, *bytes.end()).await;
         // The read may have found records that were written after a revocation.
         if round.bytes > 0 && is_revoked(call, &round.seen).await {
@@ -255,7 +256,8 @@ impl Round {
         let index = topic.index(request.partition)?;
         topic.check_leader_epoch(index, request.current_leader_epoch)?;
         let offset = u64::try_from(request.fetch_offset).map_err(|_| ErrorCode::OFFSET_OUT_OF_RANGE)?;
-        let (watermarks, consumer) = (topic.watermarks(index), epochs::consumer_of(request, self.reads_committed));
+        let watermarks = topic.watermarks(index);
+        let consumer = epochs::consumer_of(request, topic, index, self.reads_committed);
         let Watermarks { high, stable, .. } = watermarks;
         let end = if self.reads_committed { stable } else { high };
         // The copy may be behind, so only storage can say that an offset is too high.
@@ -272,7 +274,14 @@ impl Round {
         if self.reads.is_empty() {
             return;
         }
-        let reads = &mut self.reads;
+        for (copy, _) in &self.seen {
+            pacing::next_part().await;
+            if call.require(Resource::Topic(&copy.name())).is_err() {
+                self.is_final = true;
+                return;
+            }
+        }
+        let (storage, reads) = (call.kafka.storage(), &mut self.reads);
         if reads.len() > READS_MAX {
             self.is_final = true;
             let keep_first = || {
@@ -286,7 +295,7 @@ impl Round {
         }
         reads.sort_unstable_by_key(|read| read.turn);
         let (places, entries): (Vec<_>, _) = self.reads.drain(..).map(|read| (read.place, read.entry)).unzip();
-        let results = match call.client.deliveries.read(call.storage(), &call.credential(), entries, max_bytes).await {
+        let results = match call.client.deliveries.read(storage, &call.credential(), entries, max_bytes).await {
             Ok(results) => results.into_iter().map(|result| result.map_err(code_of)).collect(),
             Err(Refusal { cause: Cause::Maintenance, .. }) => {
                 self.is_withheld = true;

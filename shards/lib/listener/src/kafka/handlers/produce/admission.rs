@@ -9,7 +9,7 @@ use super::{Admission, Call, Draft, Hangup, Host, Storage, pacing};
 
 /// The version of the users and their rules. A facade has none: its broker checks each push.
 pub(super) fn rights_version(call: Call<'_, impl Host>) -> Option<u64> {
-    call.storage().users().map(|users| users.generation())
+    call.kafka.storage().users().map(|users| users.generation())
 }
 
 impl Draft {

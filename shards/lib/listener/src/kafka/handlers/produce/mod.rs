@@ -43,6 +43,7 @@ use self::{check::Checker, transactional::Transaction};
 use super::{Call, Frame, Hangup, Host, Reply, pacing};
 use crate::{
     kafka::{
+        authority::resources_of,
         storage::{Appended, Cause, Refusal, Storage},
         throttle::{self, Admission},
         topics::{Freshness, TopicCopy},
@@ -150,9 +151,11 @@ pub(super) async fn check(call: Call<'_, impl Host>, request: Request<'_>, frame
         draft.transaction.authorize(call, name, &request).await;
     }
     call.prepare_topics(request.topic_data.iter().map(|topic| TopicRef::new(topic.name, topic.topic_id))).await;
+    let mut unused = Vec::new();
     for topic in &request.topic_data {
-        draft.add_topic(call, topic, transactional_id, frame).await;
+        unused.extend(draft.add_topic(call, topic, transactional_id, frame).await);
     }
+    call.store_uses(unused.iter()).await;
     draft
 }
 
@@ -170,7 +173,10 @@ pub(super) async fn serve<'c, H: Host>(
         rt::sliced(units, || hand_over(frame, &mut draft.parts)).await;
         let (transaction, parts) = (draft.transaction.take(), mem::take(&mut draft.parts));
         let timeout = if draft.acks == 0 { Duration::MAX } else { draft.timeout };
-        match call.storage().append(&call.credential(), transaction, parts, timeout) {
+        let checked = resources_of(transaction.as_ref(), &parts).try_for_each(|resource| call.require(resource));
+        let (credential, authority) = (call.credential(), call.client.authority());
+        let append = |()| call.kafka.storage().append(&credential, &authority, transaction, parts, timeout);
+        match checked.map_err(Refusal::from).and_then(append) {
             Ok(appended) => {
                 submitted = Some(appended);
                 draft.note_pause(admission.confirm(draft.quota.as_ref(), draft.quota_bytes));
@@ -198,20 +204,23 @@ pub(super) async fn serve<'c, H: Host>(
 }
 
 impl Draft {
-    /// Checks the batches for one topic.
+    /// Checks the batches for one topic. Returns it if these are the first that it gets.
     async fn add_topic(
         &mut self,
         call: Call<'_, impl Host>,
         request: &RequestTopic<'_>,
         transactional_id: Option<&str>,
         frame: &Bytes,
-    ) {
+    ) -> Option<Rc<TopicCopy>> {
         let topic = TopicRef::new(request.name, request.topic_id);
         let index_max = request.partition_data.iter().map(|partition| partition.index).max();
         let copy = match (self.acks, self.transaction.refusal()) {
             (-1..=1, Some(refusal)) => Err(refusal),
             (-1..=1, None) => self.find_topic(call, &topic, index_max).await,
-            _ => Err(KafkaError::new(ErrorCode::INVALID_REQUIRED_ACKS, "acks must be -1, 0 or 1")),
+            _ => {
+                call.checklist().waive();
+                Err(KafkaError::new(ErrorCode::INVALID_REQUIRED_ACKS, "acks must be -1, 0 or 1"))
+            }
         };
         let (mut responses, first_part) = (Vec::with_capacity(request.partition_data.len()), self.parts.len());
         for partition in &request.partition_data {
@@ -275,6 +284,8 @@ impl Draft {
         }
         let (name, topic_id) = (request.name.to_owned().into(), request.topic_id);
         self.response.responses.push(ResponseTopic { name, topic_id, partition_responses: responses });
+        copy.ok()
+            .filter(|copy| self.parts.len() > first_part && !copy.get().row.queue.options.topic.has_fixed_indexing())
     }
 
     /// Finds a topic. If storage is throttled, that is tried again within the timeout.

@@ -12,7 +12,7 @@ use queen_kafka::{
     topic::TopicRef,
 };
 use queen_model::{
-    id::QueueId,
+    id::{QueueId, Uuid},
     kafka::{
         convert::QUICK_BYTES,
         request::{PartitionError, PartitionKey, TopicPartition},
@@ -70,7 +70,9 @@ pub(super) struct Exchange<'c, H: Host> {
     call: Call<'c, H>,
     member: &'c Member,
     wanted: Wanted,
-    topics: BTreeMap<QueueId, Result<Rc<TopicCopy>, ErrorCode>>,
+    /// By their topic ids, which sessions and outcomes use too. Storage knows them by the ids of their queues.
+    topics: BTreeMap<Uuid, Result<Rc<TopicCopy>, ErrorCode>>,
+    topic_ids: BTreeMap<QueueId, Uuid>,
     /// Where it has yet to claim.
     claims: Vec<TopicPartition>,
     outcomes: Outcomes,
@@ -80,8 +82,8 @@ pub(super) struct Exchange<'c, H: Host> {
 
 impl<'c, H: Host> Exchange<'c, H> {
     pub(super) async fn new(call: Call<'c, H>, member: &'c Member, wanted: Wanted) -> Self {
-        let (topics, claims, outcomes, charge) = Default::default();
-        let mut exchange = Self { call, member, wanted, topics, claims, outcomes, charge };
+        let (topics, topic_ids, claims, outcomes, charge) = Default::default();
+        let mut exchange = Self { call, member, wanted, topics, topic_ids, claims, outcomes, charge };
         if wanted.records > 0 {
             exchange.choose_claims().await;
         }
@@ -108,12 +110,29 @@ impl<'c, H: Host> Exchange<'c, H> {
     }
 
     /// Finds a topic that the client may read.
-    async fn topic(&mut self, id: QueueId, index_max: Option<i32>) -> Result<Rc<TopicCopy>, ErrorCode> {
+    async fn topic(&mut self, id: Uuid, index_max: Option<i32>) -> Result<Rc<TopicCopy>, ErrorCode> {
         if !self.topics.contains_key(&id) {
             let found = self.call.topic_with(&TopicRef::Id(id), index_max, Freshness::Cached).await;
+            if let Ok(copy) = &found {
+                self.call.store_use(copy).await;
+                self.topic_ids.insert(copy.get().row.queue.id, id);
+            }
             self.topics.insert(id, found.map_err(|error| error.code));
         }
         self.topics[&id].clone()
+    }
+
+    /// The key by which the client knows a partition of storage.
+    fn key_for_client(&self, key: PartitionKey) -> PartitionKey {
+        PartitionKey { topic: self.topic_ids[&key.topic], ..key }
+    }
+
+    async fn share(&self, request: ShareRequest) -> Result<ShareAnswer, Refusal> {
+        for copy in self.topics.values().flatten() {
+            self.call.require(Resource::Topic(&copy.name()))?;
+            pacing::next_part().await;
+        }
+        self.call.storage_for(Resource::Group(&request.group))?.share(request).await
     }
 
     fn outcome(&mut self, key: PartitionKey) -> &mut Outcome {
@@ -150,7 +169,7 @@ impl<'c, H: Host> Exchange<'c, H> {
         }
         let keys = pacing::collect(settles.keys().copied()).await;
         let request = self.request(pacing::collect(settles.into_values()).await, 0);
-        let answer = self.call.storage().share(request).await;
+        let answer = self.share(request).await;
         for (at, key) in keys.into_iter().enumerate() {
             pacing::next_part().await;
             self.outcome(key).ack_error = match answer.as_ref().map(|answer| answer.settled[at]) {
@@ -170,7 +189,7 @@ impl<'c, H: Host> Exchange<'c, H> {
     pub(super) async fn wait_for_records(&mut self) {
         let client = self.call.client;
         if !self.claims.is_empty() {
-            let claimed = self.call.storage().share(self.request(Vec::new(), self.wanted.wait_ms));
+            let claimed = self.share(self.request(Vec::new(), self.wanted.wait_ms));
             let wait = if self.wanted.wait_ms > 0 { Wait::Wished } else { client.wait.get() };
             if let Some(answer) = client.waiting(wait, client.unless_leaving(claimed)).await {
                 self.take_claimed(answer).await;
@@ -196,7 +215,7 @@ impl<'c, H: Host> Exchange<'c, H> {
         let Ok(ShareAnswer { claimed, bytes, .. }) = answer else {
             for partition in std::mem::take(&mut self.claims) {
                 pacing::next_part().await;
-                self.outcome(partition.key).fetch_error = STORAGE_FAILED;
+                self.outcome(self.key_for_client(partition.key)).fetch_error = STORAGE_FAILED;
             }
             return;
         };
@@ -207,6 +226,7 @@ impl<'c, H: Host> Exchange<'c, H> {
         let mut revoked = Vec::new();
         for (key, result) in claimed {
             pacing::next_part().await;
+            let key = self.key_for_client(key);
             self.member.rotate_past(key);
             let topic = self.topics[&key.topic].clone().expect("it has claims");
             // The records may have been written after a revocation.

@@ -7,7 +7,7 @@ mod response;
 
 use std::sync::Arc;
 
-use queen_auth::{Protocol, Quota};
+use queen_auth::{Protocol, Quota, Resource};
 use queen_kafka::{
     KafkaError,
     share_session::{CLOSING_EPOCH, OPENING_EPOCH, check_fetch, forgotten_keys},
@@ -152,7 +152,11 @@ async fn identify(
     member_id: Option<&str>,
 ) -> Result<(GroupId, LeaseId), KafkaError> {
     let invalid = |fault: &str| KafkaError::new(ErrorCode::INVALID_REQUEST, fault);
-    let group = call.group(group_id.ok_or_else(|| invalid("The group id is missing"))?).await?;
+    let Some(name) = group_id else {
+        call.checklist().waive();
+        return Err(invalid("The group id is missing"));
+    };
+    let group = call.group(name).await?;
     let member_id = member_id.filter(|id| (1..=MEMBER_ID_CHARS_MAX).contains(&id.chars().count()));
     let member_id =
         member_id.ok_or_else(|| invalid(&format!("A member id has 1 to {MEMBER_ID_CHARS_MAX} characters")))?;
@@ -170,6 +174,7 @@ fn with_user<T>(call: Call<'_, impl Host>, read: impl FnOnce(Option<&str>) -> T)
 /// The member of an open session. It keeps old configs if storage does not give it new ones.
 async fn find_member(call: Call<'_, impl Host>, lease: LeaseId) -> Result<Arc<Member>, KafkaError> {
     let member = call.kafka.shared().share_sessions.find(lease).ok_or(ErrorCode::SHARE_SESSION_NOT_FOUND)?;
+    call.require(Resource::Group(&member.group.name))?;
     let (configs, read_ms) = **member.configs.load();
     if call.kafka.host.now_ms() >= read_ms + CONFIGS_AGE_MAX_MS {
         let configs = call.share_configs(&member.group.name).await.unwrap_or(configs);

@@ -1,7 +1,7 @@
 //! The responses to ShareFetch and ShareAcknowledge.
 
 use bytes::Bytes;
-use queen_kafka::topic::topic_id;
+use queen_kafka::topic::as_topic_id;
 use queen_wire::kafka::{ErrorCode, Records, Uuid, share_acknowledge, share_fetch};
 
 use super::exchange::{Outcome, Outcomes};
@@ -68,7 +68,7 @@ async fn by_topic<P>(
         pacing::next_part().await;
         let codes = [outcome.fetch_error, outcome.ack_error.code];
         codes.into_iter().filter(|code| *code != ErrorCode::NONE).for_each(|code| call.count_error(code));
-        let (id, partition) = (topic_id(key.topic), describe(key.index.cast_signed(), outcome));
+        let (id, partition) = (as_topic_id(key.topic), describe(key.index.cast_signed(), outcome));
         match topics.last_mut() {
             Some((last, partitions)) if *last == id => partitions.push(partition),
             _ => topics.push((id, vec![partition])),
