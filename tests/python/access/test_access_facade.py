@@ -180,7 +180,7 @@ def test_a_user_without_rights_learns_nothing_and_disturbs_no_group(site, facade
 
 
 def test_a_user_that_may_only_read_a_topic_fixes_its_mapping_and_changes_nothing_else(site, start_facade):
-    facade, key = start_facade(site.url, **SASL), site.reader()
+    facade, key = start_facade(site.url, **SASL), site.reader("b", ("read", "pushed"))
     ok(facade.connect(OPERATOR_KEY).create())
 
     def configure(**options):
@@ -189,8 +189,11 @@ def test_a_user_that_may_only_read_a_topic_fixes_its_mapping_and_changes_nothing
     reader = Caller(site.url, key)
     for body in configure(), configure(kafkaUsed=False), configure(kafkaUsed=True, retryLimit=9):
         assert reader.call("POST", "/api/v1/configure", body)[0] == 403
-    ok(facade.connect(key).fetch(min_bytes=0))
-    assert site.operator.ok("POST", "/api/v1/configure", configure())["options"]["kafkaPartitions"] == "numbered"
+    site.operator.ok("POST", "/api/v1/push", {"items": [{"queue": "pushed", "partition": "0", "payload": 1}]})
+    for topic in TOPIC, "pushed":
+        ok(facade.connect(key).fetch(topic=topic, min_bytes=0))
+        changed = site.operator.ok("POST", "/api/v1/configure", configure() | {"queue": topic})
+        assert changed["options"]["kafkaPartitions"] == "numbered", topic
 
 
 def test_two_users_share_a_group_and_a_topic_with_their_own_rights(site, facade):

@@ -214,8 +214,9 @@ def what_kafka_does_not_get(api):
     schedule = {"op": "schedule", "queue": "hidden", "timerKey": "a", "delayMs": 600_000, "txn": "a", "payload": "e30="}
     api.post("timers", {"operations": [schedule]})
     api.post("transaction", {"timers": [schedule]})
-    push(api, "hidden", 2)
-    messages = pop(api, "hidden")
+    for partition in "eu", "us":
+        push(api, "hidden", partition=partition)
+    messages = pop(api, "hidden", query="partitions=2")
     api.post("ack/batch", {"consumerGroup": "billing", "acknowledgments": [ack_of(message, "dlq") for message in messages]})
     api.post(f"messages/{address(messages[0])}/retry")
     api.post("dlq/redrive", {"queue": "hidden"})

@@ -16,7 +16,7 @@ use queen_model::{
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::{QUEUES, declared, topic};
+use super::{QUEUES, Right, declared, topic};
 use crate::{
     Backend,
     queen::{Call, escaped},
@@ -156,14 +156,21 @@ pub(super) async fn store_first_contact(
     queue: &QueueRow,
     patch: &OptionsPatch,
 ) -> Result<bool, Refusal> {
-    // A list sets no indexing. It stops at its first refusal, or it would cause one for each queue.
-    let scope = patch.topic.indexing.map(|_| queue.id);
-    if !backend.may_settle(credential, scope) {
+    let TopicPatch { indexing, occasion, .. } = patch.topic;
+    // A list has neither. It stops at its first refusal, or it would cause one for each queue.
+    let scope = (indexing.is_some() || occasion == Occasion::Look).then_some(queue.id);
+    let is_use = indexing.is_some() && *patch == TopicPatch { indexing, ..TopicPatch::default() }.into();
+    let (right, may_store) = if is_use && backend.has_users() {
+        (Right::StoreUse(queue.id), !backend.lacks_right(credential, Right::StoreUse(queue.id)))
+    } else {
+        (backend.right_to_configure(scope), backend.may_settle(credential, scope))
+    };
+    if !may_store {
         return Ok(false);
     }
     match configure(backend, credential, &queue.name, patch, json!({"ifQueueId": queue.id.to_string()})).await {
         Err(Refusal { cause: Cause::Forbidden, .. }) => {
-            backend.note_lack(credential, backend.right_to_configure(scope));
+            backend.note_lack(credential, right);
             Ok(false)
         }
         configured => Ok(configured?.is_some()),

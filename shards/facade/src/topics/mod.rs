@@ -73,6 +73,8 @@ enum Right {
     UseKeys,
     /// For one queue, or for all.
     Configure(Option<QueueId>),
+    /// With users, a reader has this one too.
+    StoreUse(QueueId),
 }
 
 impl Backend {

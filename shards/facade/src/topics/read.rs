@@ -169,7 +169,8 @@ async fn settle(backend: &Backend, key: &Key, mut reading: Reading, known: Optio
             let Some(listed) = read_rows(backend, credential, Some(row.id)).await?.pop() else {
                 return Ok(Found::Changed);
             };
-            Arc::make_mut(&mut row.options.topic).indexing = Some(listed.indexing());
+            let topic = Arc::make_mut(&mut row.options.topic);
+            (topic.indexing, topic.is_unused) = (Some(listed.indexing()), true);
         }
         assume_width(backend, row);
     }

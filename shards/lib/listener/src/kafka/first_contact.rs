@@ -80,12 +80,12 @@ impl<H: Host> FirstContact<H> {
             && let Some(row) = storage.topic_by_id(credential, unsettled.row.id).await?
         {
             if !is_decided(&row) {
-                if lacks_width(&row) && self.store(credential, &row, None).await.is_ok() {
+                if lacks_width(&row) && self.store(credential, &row, None, Occasion::Look).await.is_ok() {
                     update = read().await?;
                 }
                 break;
             }
-            match self.store(credential, &row, Some(row.indexing())).await {
+            match self.store(credential, &row, Some(row.indexing()), Occasion::Look).await {
                 Ok(()) => update = read().await?,
                 Err(_) if row.indexing() == Indexing::Numbered => break,
                 // Storage only ranks partitions once it has stored that it should.
@@ -141,18 +141,23 @@ impl<H: Host> FirstContact<H> {
 
     async fn store_widths(self: Rc<Self>, credential: Credential, rows: TopicList) {
         let lacking = rows.iter().take_while(|_| !self.host.is_stopping()).filter(|row| lacks_width(row));
-        let writes = stream::iter(lacking).map(|row| self.store(&credential, row, None));
+        let writes = stream::iter(lacking).map(|row| self.store(&credential, row, None, Occasion::default()));
         // After a refusal, the next list tries again.
         let _stored: Result<(), Refusal> = writes.buffer_unordered(CONCURRENT_WRITES).try_collect().await;
         self.storing.borrow_mut().remove(&credential.tenant);
     }
 
-    async fn store(&self, credential: &Credential, row: &TopicRow, indexing: Option<Indexing>) -> Result<(), Refusal> {
+    async fn store(
+        &self,
+        credential: &Credential,
+        row: &TopicRow,
+        indexing: Option<Indexing>,
+        occasion: Occasion,
+    ) -> Result<(), Refusal> {
         let of_facade = if lacks_width(row) { self.host.storage().facade_width(&row.queue).await? } else { None };
         let by_default = lacks_width(row).then(|| self.default_width.of(&row.queue.options.topic));
-        let (first_partitions, occasion) = (of_facade.or(by_default), indexing.map(|_| Occasion::Look));
         let patch =
-            TopicPatch { first_partitions, indexing, occasion: occasion.unwrap_or_default(), ..TopicPatch::default() };
+            TopicPatch { first_partitions: of_facade.or(by_default), indexing, occasion, ..TopicPatch::default() };
         self.host.storage().configure_topic(credential, row.queue.clone(), patch.into()).await?;
         if let (None, Some(width)) = (of_facade, by_default) {
             self.note_default_width(&row.queue.name, width);
