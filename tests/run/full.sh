@@ -13,12 +13,11 @@ simulation  6 2  the simulations and property tests of all crates, from a new se
 fuzz        3 2  every fuzz target: mutations of its seeds, and libFuzzer
 upgrade     4 4  brokers replaced under load and taken back, and stores of older releases: from the last release, and from others
 runtime     6 4  the end-to-end tests in Rust on glommio, with 64 shards, and with brokers that pause wherever they can
-durable     6 4  durable queues, jobs, timers and locks through kills, cut connections, outages and failovers
-cluster     5 4  ephemeral queues, the mesh and Rembus through stops, splits and storms, also beside other brokers
+durable     7 4  durable queues, jobs, timers and locks through kills, cut connections, outages, and failovers under Patroni
+cluster     6 4  ephemeral queues, the mesh and Rembus through stops, splits and storms, also behind proxies and under Kubernetes
 storage     8 4  both databases in every mode, power failures, full and stalled disks, encryption, and tiering to SeaweedFS
 api        10 3  the largest inputs and answers under a memory limit, generated requests, rights, commands, dashboards and loadgen
 kafka      10 4  14 published clients at the listener and the facade, Apache Kafka as oracle, and storms of faults
-deploy      2 8  the files in deploy/ under HAProxy, nginx, Patroni and the control plane of Kubernetes
 timed       0 1  the tests that state upper bounds on time, with those bounds enforced; needs a quiet machine
 kernels     0 1  Linux 6.1 and 6.12 in qemu, and valgrind; runs whole, in 20 minutes
 package     0 1  ./release, and its packages in a clean Debian, under systemd and runc; needs root, and runs whole, in half an hour"
@@ -124,10 +123,9 @@ run_part() {
     package) QUEEN_RELEASE_DIR="$TARGET/packages" QUEEN_BIN="$TARGET/packaged/queen" python_tests -rfEs --timeout 0 "${files[@]}" ;;
     *)
         if [[ $1 == timed ]]; then marks="timed or command"; fi
-        if [[ -s $QUEEN_TEST_COMMANDS ]]; then files=(tests/python/commands.py "${files[@]}"); fi
         echo "for $2 s, with QUEEN_TEST_SEED=$QUEEN_TEST_SEED"
         QUEEN_TEST_PART_S=$2 QUEEN_TEST_END_S=$(($(date +%s) + $2)) python_tests -rfEs --timeout $((2 * HANGS_AFTER_S + $2)) \
-            -n "$3" --dist each -o console_output_style=classic -m "$marks" "${files[@]}"
+            -n "$3" --dist each -o console_output_style=classic -m "$marks" tests/python/commands.py "${files[@]}"
         ;;
     esac
 }
@@ -142,7 +140,8 @@ find_part() {
     *:shards/*) part=simulation ;;
     */test_upgrade*) part=upgrade ;;
     */test_notify.py | */test_package*) part=package ;;
-    */test_balancers.py | */test_patroni.py | */test_kubernetes.py) part=deploy ;;
+    */test_patroni.py) part=durable ;;
+    */test_balancers.py | */test_kubernetes.py) part=cluster ;;
     */test_system_calls.py) part=kernels ;;
     *:tests/python/access/* | *:tests/broker/memory/*) part=api ;;
     durable:* | jobs:*) part=durable ;;
@@ -274,6 +273,9 @@ prepare_durable() {
     local arguments
     need_releases
     need_kafka_clients
+    # Its service does not start without a configuration.
+    need_packages patroni python3-etcd
+    need_unpacked usr/bin/etcd etcd-server
     add_rust "" "" is_of_part durable
     for arguments in "kill --store "{sqlite,postgres}" --rounds \$((10 + QUEEN_TEST_SHARE_S / 2))" "terminate --cuts \$((50 + 4 * QUEEN_TEST_SHARE_S))" \
         "two-brokers --seconds \$((10 + QUEEN_TEST_SHARE_S / 2))" "standby --rounds \$((3 + QUEEN_TEST_SHARE_S / 30))"; do
@@ -284,6 +286,10 @@ prepare_durable() {
 prepare_cluster() {
     need_rembus_broker
     need_engine
+    need_unpacked usr/bin/etcd etcd-server
+    need_unpacked usr/sbin/nginx nginx
+    # The last version that ignores minReadySeconds for parallel pods.
+    need_conda "$TARGET/tools/kubernetes" kube-apiserver kubernetes-server=1.33 kubernetes-client=1.33
     add_rust "" "" is_of_part cluster
 }
 
@@ -322,15 +328,6 @@ prepare_kafka() {
     need_releases
     need_kafka_clients
     add_rust "" "" is_of_part kafka
-}
-
-prepare_deploy() {
-    # Its service does not start without a configuration.
-    need_packages patroni python3-etcd
-    need_unpacked usr/bin/etcd etcd-server
-    need_unpacked usr/sbin/nginx nginx
-    # The last version that ignores minReadySeconds for parallel pods.
-    need_conda "$TARGET/tools/kubernetes" kube-apiserver kubernetes-server=1.33 kubernetes-client=1.33
 }
 
 prepare_timed() {

@@ -14,7 +14,7 @@ def program(name):
     """One that tests/run/install.sh installs."""
     folders = [_TOOLS / "debian/usr/bin", _TOOLS / "debian/usr/sbin", _TOOLS / "kubernetes/bin", os.environ["PATH"], "/usr/sbin"]
     found = shutil.which(name, path=":".join(map(str, folders)))
-    assert found, f"{name} is missing: `./test --full deploy` installs it"
+    assert found, f"{name} is missing: `./test --full durable cluster` installs it"
     return found
 
 

@@ -98,7 +98,7 @@ impl Edge {
         // Another indexing than that of the partitions' names would hide or renumber them.
         let follows_names = patch.topic.indexing.is_some() && !may(Operation::Alter);
         patch.topic.occasion = match patch.topic.occasion {
-            _ if !plan.may_remap => Occasion::Use,
+            _ if !plan.broker.may_remap => Occasion::Use,
             Occasion::Choice { .. } if follows_names => Occasion::Look,
             occasion => occasion,
         };
