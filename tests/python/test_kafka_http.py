@@ -127,7 +127,7 @@ def test_a_batch_that_does_not_decode_becomes_one_dead_letter(node, wire, fault,
     length = bytes(len(unreadable) >> shift & 0x7F | 0x80 for shift in (0, 7, 14)) + b"\0"
     with contextlib.closing(sqlite3.connect(tmp_path / "node-0/queen.db")) as database, database:
         data = b"\2\0" + length + (70).to_bytes(8, "big") + unreadable[8:]
-        assert database.execute("UPDATE segment SET data = ? WHERE base = 70", [data]).rowcount == 1
+        assert database.execute("UPDATE segment SET data = ?, body_sum = NULL WHERE base = 70", [data]).rowcount == 1
     node.restart()
     wire = node.connect()
     assert node.pop_data(71) == [envelope(b"before")] * 70 + [envelope(b"after")]

@@ -406,6 +406,13 @@ def what_takes_time(api):
         return all([live["queues"], live["groups"], live["slas"], live["refusals"], live["history"]["timeMs"]])
 
     api.get("resources/queues/gone", status=404)
+    api.post("ephemeral/configure", {"queue": "tiny", "options": {"maxLength": 1}})
+
+    def refusing_queues():
+        api.post("ephemeral/push", {"queue": "tiny", "messages": [{"payload": 1}] * 2}, status=429)
+        return api.get("live")["refusingQueues"]
+
+    eventually("a queue that refuses pushes", refusing_queues)
     eventually("a live view with everything", lambda: is_full(api.get("live")))
 
     def slow_requests():

@@ -6,8 +6,8 @@ from uuid import uuid4
 import kafka_shares as shares
 import kafka_wire
 import pytest
-from conftest import eventually
 from confluent_kafka import Consumer
+from conftest import eventually
 from kafka_batches import batch
 from kafka_consumer_protocol import Member
 from kafka_groups import Group

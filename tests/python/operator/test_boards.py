@@ -119,11 +119,12 @@ def test_panels_use_the_chosen_data_source_and_do_not_overlap():
         assert {'job="$job", instance=~"$instance"' in matchers for _, matchers in SELECTOR.findall(query)} == {True}, query
 
 
-def test_every_series_and_label_of_the_board_and_the_rules_is_in_a_live_scrape(scraped):
+def test_every_series_and_label_of_the_board_and_the_rules_is_in_a_live_scrape(scraped, start_node, database):
     scraped.work()
     eventually("counted backlogs", lambda: "queen_durable_pending_messages" in scraped.scrape())
     eventually("counted overdue messages", lambda: "queen_queue_sla_overdue_messages" in scraped.scrape())
-    live = scraped.scrape() | {"up": [{}]}
+    assert start_node("http", database=database).metric("queen_store_replicated") == 0, "only PostgreSQL has it"
+    live = scraped.scrape() | {"up": [{}], "queen_store_replicated": [{}]}
     # Each query with the text that shows its labels.
     uses = [(expanded(rule["expr"]), rule["annotations"]["summary"]) for rule in RULES.values()]
     uses += [(filled(VARIABLES[name]["query"]), "") for name in TARGET_LABELS]

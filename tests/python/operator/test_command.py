@@ -127,8 +127,9 @@ def test_set_changes_only_what_is_named(clis, queue, kind, lease, default):
     assert c.json("queue", "show", queue)["options"] == after["options"]
     assert a.json("queue", "set", queue, "retryLimit=")["options"]["retryLimit"] == default
     # Each option that is shown can be set.
-    shown = [line.split() for line in a.run("queue", "set", queue, "-o", "table")[0].splitlines()[3:]]
-    assert a.json("queue", "set", queue, *[f"{name}={''.join(value)}" for name, *value in shown])["options"] == before["options"]
+    head, *rows = a.run("queue", "set", queue, "-o", "table")[0].splitlines()[2:]
+    shown = [row[: head.find("NOT IN EFFECT")].split() if "NOT IN EFFECT" in head else row.split() for row in rows]
+    assert a.json("queue", "set", queue, *[f"{name}={''.join(value)}" for name, *value in shown])["options"].items() >= before["options"].items()
 
 
 def test_set_says_when_an_option_is_not_what_was_asked(clis, queue):

@@ -26,7 +26,7 @@ def view_during_traffic(worker, viewer, kind):
     worker.run("push", kind, f"--{kind}", 1)
     worker.run("pop", kind, f"--{kind}", "--all")
     shown = viewer.json("queue", "show", kind, f"--{kind}")
-    return shown["rates"] and all(shown["rates"].values()) and shown
+    return shown["rates"] and all(shown["rates"][of] for of in ("pushed", "pushedBytes", "delivered")) and shown
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -38,7 +38,7 @@ def test_every_broker_shows_what_went_through_one(clis, kind):
         return shown and not shown["missing"] and shown["sla"] and shown["sla"]["last1h"]["messages"]
 
     eventually("the traffic at all brokers", lambda: all(map(has_all, clis)))
-    table = r"Pushed +[\d.]+/s, .*B/s\nDelivered +[\d.]+/s\nSLA +99% within \w+: kept; 0 of \d+ missed"
+    table = r"Pushed +[\d.]+/s, .*B/s\nDelivered +[\d.]+/s\nRefused pushes +[\d.]+/s\nSLA +99% within \w+: kept; 0 of \d+ missed"
     eventually("the table", lambda: re.search(table, clis[2].terminal("queue", "show", kind)))
     view(clis[1], holds=lambda report: report["queueCount"][kind] == sum(of["kind"] == kind for of in report["queues"]) > 0)
 

@@ -14,7 +14,7 @@ from kafka_node import HttpNode
 from three_brokers import Cluster
 
 from perf.lib.harness.broker import mesh_settings
-from perf.lib.harness.postgres import pooler, query, with_port
+from perf.lib.harness.postgres import pooler, with_port
 
 GRANT = "GRANT pg_read_all_stats, pg_signal_backend TO"
 

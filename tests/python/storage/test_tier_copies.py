@@ -27,8 +27,9 @@ def phase_at_the_start(node):
     return eventually("a verdict", lambda: (phase := node.tier()["phase"]) in ("moving", "refused") and phase)
 
 
-def test_a_dump_on_another_server_is_a_copy_although_its_oids_are_the_same(tmp_path, database):
-    # Without a template. The other servers of the tests are copies of one, and have its system identifier.
+def test_a_dump_on_another_server_is_a_copy_although_its_oids_are_the_same(tmp_path, database, monkeypatch):
+    # The other servers of the tests are copies of that, and have its system identifier.
+    monkeypatch.delenv("QUEEN_TEST_POSTGRES_TEMPLATE")
     with TierSite(tmp_path / "original", database) as original, secured_server() as url:
         with_an_object(original).stop()
         dump = subprocess.run(["pg_dump", "-n", "queen", database], check=True, capture_output=True, timeout=TIMEOUT_S)

@@ -173,7 +173,8 @@ impl Views {
     /// Applies a reading that was asked for when the view had this revision. Returns `false` if it cannot be told
     /// whether the reading or the view is newer. The caller then reads again.
     pub(super) fn apply(&mut self, key: &Key, revision: Option<u64>, reading: Reading, now_ms: u64) -> bool {
-        let identity = |row: &QueueRow| (row.id, row.options.topic.indexing);
+        // A first use stores `numbered`, which renames no partition, while its batches are on their way.
+        let identity = |row: &QueueRow| (row.id, row.options.topic.indexing == Some(Indexing::Ranked));
         let known = self.views.get(key);
         let was_overtaken = known.is_some_and(|view| Some(view.revision) != revision);
         if was_overtaken && known.is_some_and(|view| view.source.row != reading.source.row) {

@@ -662,7 +662,7 @@ routes! {
     /// Shows the rates and the SLA of one queue in the whole cluster. The rates of a queue that does not exist are 0.
     LiveQueue "live_queue" Durable Read ["/api/v1/live/queue"], query LIVE_QUEUE, tags [OfPage],
         => live_queue(call), role Read, audit No, quota No, rights [Queue(Describe)],
-        answer Json(&live::QUEUE_VIEW), 200 r#"{"queue":"orders","kind":"durable","rates":{"pushed":12.5,"pushedBytes":1300,"delivered":12.1},"sla":null,"missing":[]}"#;
+        answer Json(&live::QUEUE_VIEW), 200 r#"{"queue":"orders","kind":"durable","rates":{"pushed":12.5,"pushedBytes":1300,"delivered":12.1,"refused":0},"sla":null,"missing":[]}"#;
     /// Lists this broker's slowest requests of the last ten minutes, the slowest first, with where their time went.
     Slow "slow" Node Read ["/api/v1/slow"], query SLOW, tags [NamesQueues, OfPage],
         => slow_requests(call), role Read, audit No, quota No, rights [],

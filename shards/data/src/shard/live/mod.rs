@@ -38,7 +38,7 @@ use self::{
 #[derive(Debug)]
 pub enum LiveAsk {
     /// To the first shard: add this to the history.
-    Record(Sample),
+    Record(Box<Sample>),
     /// To the first shard: renew a view, unless it is fresh.
     Refresh(View),
     /// From the first shard: send a [`ShardReport`].

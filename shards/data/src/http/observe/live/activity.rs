@@ -36,7 +36,7 @@ impl Edge {
                 self.record(&sample);
                 self.live.collector.borrow_mut().history.advance(uptime);
             } else if !sample.activity.is_empty() {
-                self.ask_live(COLLECTOR, LiveAsk::Record(sample)).await;
+                self.ask_live(COLLECTOR, LiveAsk::Record(Box::new(sample))).await;
             }
         }
     }
