@@ -171,7 +171,15 @@ fn requests(criterion: &mut Criterion) {
             reply_to.clear();
             GeneratedName { epoch: 1, shard: 0, inbox }.append_to(&mut reply_to);
             let name = str::from_utf8(&reply_to).expect("inbox names are ASCII");
-            let pushed = engine.push_request(0, TenantId::DEFAULT, "bench", "Default", &PAYLOAD, name, &mut sink);
+            let pushed = engine.push_request(
+                0,
+                TenantId::DEFAULT,
+                "bench",
+                "Default",
+                &PAYLOAD,
+                (name, Default::default()),
+                &mut sink,
+            );
             pushed.expect("the queue is far below its limits");
             engine.settle(sink.claim.take().expect("the request woke the worker"));
             let to = InboxAddress::GeneratedName(GeneratedName::parse(name).expect("a generated name parses").inbox);

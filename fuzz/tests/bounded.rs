@@ -614,7 +614,9 @@ fn peer_link_bytes_authenticate_nobody_and_every_request_ends_once() {
     use queen_ids::{QueueKey, TenantId};
     use queen_wire::{
         mesh::append_frame,
-        peer::{Ack, AckStatus, Answer, Ask, Declaration, DeclarationState, Frame, Pop, Push, Refusal, Request},
+        peer::{
+            Ack, AckStatus, Answer, Ask, Declaration, DeclarationState, Frame, Pop, Purpose, Push, Refusal, Request,
+        },
     };
     let text = str::to_owned;
     let framed = |frames: &[Frame]| {
@@ -635,12 +637,20 @@ fn peer_link_bytes_authenticate_nobody_and_every_request_ends_once() {
         Ask::Pop(Pop { queue, partition, group, batch: 9, bytes_max: None, auto_ack: false, wait_ms })
     };
     let (bytes, ends) = (b"{}[1]".to_vec(), vec![2, 5]);
-    let push = Ask::Push(Push { queue: text("q"), partition: text("p"), bytes, ends, reply_to: None });
+    let push = Ask::Push(Push {
+        queue: text("q"),
+        partition: text("p"),
+        bytes,
+        ends,
+        reply_to: None,
+        purpose: Purpose::Plain,
+    });
     let acks = vec![(text("e:1:p:7"), AckStatus::Retry)];
     let key = QueueKey { tenant: TenantId([9; 16]), queue: text("q") };
     let state = DeclarationState::Declared(text("{}"));
     let declaration = Declaration { key, updated_at_ms: 5, origin: text("n"), state };
-    let refusal = Refusal { code: text("queue_full"), message: text("full"), retry_after_s: Some(1) };
+    let refusal =
+        Refusal { code: text("queue_full"), message: text("full"), retry_after_s: Some(1), detail: String::new() };
     let popped = |has_claim| Answer::Popped { messages: b"1".to_vec(), has_claim };
     let seeds = [
         framed(&[ask(0, pop(9)), ask(1, push), ask(2, pop(9)), Frame::Cancel { id: 0 }, Frame::Settled { id: 2 }]),

@@ -36,12 +36,16 @@ class LargeCall(Exception):
     """The call belongs in the pool for large ones."""
 
 
-class Request(msgspec.Struct, omit_defaults=True, gc=False):
+class Request(msgspec.Struct, omit_defaults=True, rename="camel", gc=False):
     id: int
     queue: str
     payload: Any
     timeout: int
     partition: str | None = None
+    # If it is set, it is sent with the same value as `timeout`, which is all that an older broker knows.
+    deadline: int | None = None
+    fail_fast: bool = False
+    headers: dict[str, str] | None = None
 
 
 class Call(msgspec.Struct):
@@ -65,12 +69,12 @@ class Channel:
         self.connection = connection
         self._pool, self._is_pipelined = pool, is_pipelined
         # Then it takes no more calls, and closes after its last.
-        self._is_silent = False
+        self._is_draining = False
         self._cancelled: list[int] = []
         connection.on_lines, connection.on_change = self._on_lines, self._on_change
 
     def takes_calls(self, address: Address, now: float) -> bool:
-        is_free = (self._is_pipelined or not self.open) and not self._is_silent
+        is_free = (self._is_pipelined or not self.open) and not self._is_draining
         return is_free and self.connection.address is address and self.connection.is_usable(now)
 
     def send(self, calls: dict[int, Call], items: list[bytes]) -> None:
@@ -86,7 +90,7 @@ class Channel:
     def sweep(self, now: float) -> None:
         for number in [number for number, call in self.open.items() if call.deadline + GRACE_S < now]:
             self.open.pop(number).fail(Error("timeout", f"{self.connection.address.url} did not respond in time"))
-            self._is_silent = True
+            self._is_draining = True
             self._pool.brokers.fail_over(self.connection.address)
         self._close_if_abandoned()
 
@@ -98,7 +102,7 @@ class Channel:
             self.connection.send(ROUTE, body, partial(self._on_response, ()))
 
     def _close_if_abandoned(self) -> None:
-        must_close = self._is_silent or (self.open and not self._is_pipelined)
+        must_close = self._is_draining or (self.open and not self._is_pipelined)
         if must_close and all(call.future.done() for call in self.open.values()):
             self.connection.close()
 
@@ -107,6 +111,9 @@ class Channel:
         for line in decode_lines(text):
             call = self.open.pop(line.id, None)
             if call is None or call.future.done():
+                if line.stopping:
+                    self._is_draining = True
+                    self._pool.brokers.fail_over(self.connection.address)
                 continue
             if line.status is None:
                 call.future.set_result(line.reply)
@@ -225,6 +232,8 @@ class Pool:
             if call.future.done():
                 continue
             call.request.timeout = math.ceil((call.deadline - now) * 1000) if call.deadline > now else 1
+            if call.request.deadline:
+                call.request.deadline = call.request.timeout
             try:
                 item = encode(call.request)
             except Exception as error:  # noqa: BLE001 - its caller gets it
@@ -309,8 +318,8 @@ class Caller:
         self._numbers = itertools.count()
         self._small, self._large = Pool(brokers, is_for_large=False), Pool(brokers, is_for_large=True)
 
-    async def call(self, queue: str, payload: Any, partition: str | None, timeout_s: float) -> Any:
-        request = Request(next(self._numbers), queue, payload, 0, partition)
+    async def call(self, request: Request, timeout_s: float) -> Any:
+        request.id = next(self._numbers)
         pool, deadline, failures = self._small, monotonic() + timeout_s, 0
         while not self._brokers.is_closed:
             try:

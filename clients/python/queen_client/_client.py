@@ -2,12 +2,12 @@
 
 import asyncio
 import ssl
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Self
 
 from . import _check as check
 from ._brokers import Brokers
-from ._calls import Caller
+from ._calls import Caller, Request
 from ._connection import Address
 from ._message import Message
 from ._queues import Queues
@@ -22,6 +22,7 @@ class Client(Queues):
     `urls` are `http://HOST:PORT`, `https://HOST:PORT` or `unix:///PATH`. The first is used until it fails, then the next.
     `token` is a JWT or an API key. `tls` replaces the default context, for a private CA or a client certificate.
     `timeout` is the default for calls. Other operations are retried for that long, and each attempt may take a third.
+    `deadline` is the default for the deadline of calls.
 
     Operations raise `Error`, or `TypeError` or `ValueError` for a wrong argument.
     """
@@ -33,6 +34,7 @@ class Client(Queues):
         token: str | None = None,
         tls: ssl.SSLContext | None = None,
         timeout: float = 30,
+        deadline: float | None = None,
     ) -> None:
         addresses = [Address(url, token, tls) for url in ([urls] if isinstance(urls, str) else urls)]
         if not addresses:
@@ -40,6 +42,7 @@ class Client(Queues):
         super().__init__(Brokers(addresses, check.seconds("timeout", timeout, 0.001)))
         self._workers = Workers(timeout)
         self._caller: Caller | None = None
+        self._deadline_s = None if deadline is None else check.seconds("deadline", deadline, 0.001)
 
     async def __aenter__(self) -> Self:
         return self
@@ -67,18 +70,40 @@ class Client(Queues):
                 await self._caller.close()
 
     async def call(
-        self, queue: str, payload: Any, *, partition: str | None = None, timeout: float | None = None
+        self,
+        queue: str,
+        payload: Any,
+        *,
+        partition: str | None = None,
+        timeout: float | None = None,
+        deadline: float | None = None,
+        fail_fast: bool = False,
+        headers: Mapping[str, str] | None = None,
     ) -> Any:
-        """Sends a request to an ephemeral queue and returns the reply. Without one in time, the code is `no_reply`."""
+        """Sends a request to an ephemeral queue and returns the reply, or raises the worker's `WorkerError`.
+
+        Without a reply, the code is `no_reply`, and `reason` says why. After its `deadline`, a call is not started any
+        more. With only a `timeout`, it stays in its queue. With `fail_fast`, it fails at once if the queue has no worker.
+        """
         if self._caller is None:
             self._caller = Caller(self._brokers)
-        timeout_s = self._brokers.timeout_s if timeout is None else check.seconds("timeout", timeout, 0.001)
-        return await self._caller.call(queue, payload, partition, timeout_s)
+        deadline = self._deadline_s if deadline is None else check.seconds("deadline", deadline, 0.001)
+        if timeout is None:
+            timeout_s = deadline or self._brokers.timeout_s
+        else:
+            timeout_s = min(check.seconds("timeout", timeout, 0.001), deadline or timeout)
+        request = Request(0, queue, payload, 0, partition, 1 if deadline else None, bool(fail_fast))
+        if headers:
+            request.headers = check.headers(headers)
+        return await self._caller.call(request, timeout_s)
 
     async def serve(
         self, queue: str, handler: Callable[[Any], Any], *, partition: str | None = None, concurrency: int = 64
     ) -> None:
-        """Replies to each request with `handler(payload)`, which may be async. An exception is logged, and sends no reply.
+        """Replies to each request with `handler(payload)`, which may be async and can read `current_call()`.
+
+        A `WorkerError` goes to the caller. Any other exception is logged, and the caller only gets `handler_failed`.
+        No handler starts after its call's deadline.
 
         It outlives outages. When it is cancelled, it first finishes the requests that it has, within the client's timeout.
         """

@@ -1,4 +1,4 @@
-"""The one error type, and which errors allow another attempt."""
+"""The error type, and which errors allow another attempt."""
 
 import logging
 
@@ -9,8 +9,10 @@ class Error(Exception):
     """An operation has failed.
 
     `code` is the broker's error code, or one of the client's own, which its README lists. `status` is the HTTP status
-    if there was one, and `retry_after` the seconds that the broker asks to wait.
+    if there was one, and `retry_after` the seconds that the broker asks to wait. With the code `no_reply`, `reason` says why.
     """
+
+    reason: str | None = None
 
     def __init__(self, code: str, message: str, status: int | None = None, retry_after: float | None = None) -> None:
         super().__init__(code, message, status, retry_after)
@@ -18,6 +20,17 @@ class Error(Exception):
 
     def __str__(self) -> str:
         return f"{self.code}: {self.message}"
+
+
+class WorkerError(Error):
+    """A worker's own error. A handler of `serve` raises it, and its caller gets it with the `code` `worker_error`."""
+
+    def __init__(self, worker_code: str, message: str = "") -> None:
+        super().__init__("worker_error", message, 422)
+        self.worker_code, self.args = worker_code, (worker_code, message)
+
+    def __str__(self) -> str:
+        return f"{self.worker_code}: {self.message}"
 
 
 def closed() -> Error:

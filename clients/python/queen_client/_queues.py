@@ -38,13 +38,10 @@ class Queues:
         transaction_id: str | None = None,
     ) -> str:
         """Stores a message in a durable queue. Returns its transaction id, by which the queue drops repeated pushes."""
-        if headers and not all(isinstance(text, str) for pair in headers.items() for text in pair):
-            raise TypeError("the names and values of `headers` must be strings")
         if transaction_id == "":
             raise ValueError("`transaction_id` is empty")
         transaction_id = _uuid7() if transaction_id is None else transaction_id
-        headers = dict(headers) if headers else None
-        item = _given(queue=queue, partition=partition, headers=headers, transactionId=transaction_id)
+        item = _given(queue=queue, partition=partition, headers=check.headers(headers), transactionId=transaction_id)
         body = {"items": [{**item, "payload": payload}]}
         await self._post(b"push", body, lambda results: self._check_push(queue, results[0]), is_repeatable=True)
         return transaction_id
@@ -74,9 +71,12 @@ class Queues:
             check.seconds("retry_after", retry_after, 0, math.inf)
         await self._ack(message, "failed", error, retry_after)
 
-    async def push_ephemeral(self, queue: str, payload: Any, *, partition: str | None = None) -> None:
+    async def push_ephemeral(
+        self, queue: str, payload: Any, *, partition: str | None = None, headers: Mapping[str, str] | None = None
+    ) -> None:
         """Adds a message to an ephemeral queue."""
-        body = _given(queue=queue, partition=partition, messages=[{"payload": payload}])
+        message = {"payload": payload, **_given(headers=check.headers(headers))}
+        body = _given(queue=queue, partition=partition, messages=[message])
         await self._post(b"ephemeral/push", body, lambda result: result["pushed"], is_repeatable=False)
 
     async def pop_ephemeral(
@@ -93,7 +93,10 @@ class Queues:
 
         def read(body: bytes) -> list[Message]:
             items = decode(ANY, body)["messages"]
-            return [Message(it["payload"], {}, queue, it["partition"], it["id"], it["attempts"], group) for it in items]
+            return [
+                Message(it["payload"], it.get("headers", {}), queue, it["partition"], it["id"], it["attempts"], group)
+                for it in items
+            ]
 
         batch, wait = check.count("batch", batch), check.seconds("wait", wait)
         flag = "true" if auto_ack else None

@@ -12,14 +12,16 @@ from time import monotonic
 from typing import Any
 
 from ._brokers import Brokers
-from ._error import Error, is_about_body, log
-from ._wire import EXCHANGED, Job, decode, encode
+from ._context import RUNNING
+from ._error import Error, WorkerError, is_about_body, log
+from ._wire import ANY, EXCHANGED, Job, decode, encode
 from ._workers import POP_WAIT_S, outlive
 
 ROUTE = b"ephemeral/exchange"
 REPLIES_BYTES_MAX = 1 << 20
 # Once the handlers of a batch have kept the loop busy for this long, their replies go before the next handler.
 HOLD_MAX_S = 0.005
+HANDLER_FAILED, REPLY_REFUSED = {"error": {"code": "handler_failed"}}, {"error": {"code": "reply_refused"}}
 
 
 class Server:
@@ -32,6 +34,8 @@ class Server:
         self._pop_members = encode(pop if partition is None else {**pop, "partition": partition})[1:-1]
         # By the id of their job.
         self._handlers: dict[int, asyncio.Task[None]] = {}
+        # Requests wait better in their queue, where other workers can take them and the broker sees an overload.
+        self._unstarted = 0
         self._replies: list[bytes] = []
         self._sender: asyncio.Task[None] | None = None
         self._hold_until = 0.0
@@ -58,9 +62,9 @@ class Server:
 
     async def _pop_until(self, stop: asyncio.Event) -> None:
         while not stop.is_set():
-            replies = self._take_replies()
+            replies = [] if self._unstarted else self._take_replies()
             room = self._concurrency - len(self._handlers) - len(self._replies)
-            if not room:
+            if self._unstarted or not room:
                 await self._next_progress()
                 continue
             self._is_popping = True
@@ -98,29 +102,48 @@ class Server:
             if push.code:
                 log.warning("a reply of %r has failed: %s", self._queue, push.as_error())
         if exchanged.messages:
-            self._is_popping, self._hold_until = False, monotonic() + HOLD_MAX_S
+            now = monotonic()
+            self._is_popping, self._hold_until = False, now + HOLD_MAX_S
+            self._unstarted += len(exchanged.messages)
             for job in exchanged.messages:
                 # `create_task` and a generated name cost a lone call several percent.
-                task = asyncio.Task(self._handle(job), loop=self._loop, name="handler", context=self._context.copy())
+                task = asyncio.Task(self._handle(job, now), loop=self._loop, name="handler", context=self._context.copy())
                 self._handlers[id(job)] = task
         return exchanged.pop_error.as_error() if exchanged.pop_error else None
 
-    async def _handle(self, job: Job) -> None:
+    async def _handle(self, job: Job, arrived: float) -> None:
         try:
             if self._gate.locked() or (self._replies and monotonic() > self._hold_until):
                 await self._send_overdue()
-            reply = self._handler(job.payload)
-            if inspect.isawaitable(reply):
-                reply = await reply
-            if job.reply_to is not None:
-                self._replies.append(encode({"queue": job.reply_to, "messages": ({"payload": reply},)}))
+            self._unstarted -= 1
+            self._progress.set()
+            if job.deadline_ms is None or monotonic() < arrived + job.deadline_ms / 1000:
+                RUNNING.set((job, arrived))
+                reply = self._handler(job.payload)
+                if inspect.isawaitable(reply):
+                    reply = await reply
+                if isinstance(reply, WorkerError):
+                    raise reply
+                self._reply(job.reply_to, {"payload": reply})
+        except WorkerError as error:
+            self._reply(job.reply_to, {"error": {"code": error.worker_code, "message": error.message}})
         except (Exception, asyncio.CancelledError):  # noqa: BLE001 - a handler may raise anything
             log.exception("the handler of %r has failed", self._queue)
+            self._reply(job.reply_to, HANDLER_FAILED)
         finally:
             del self._handlers[id(job)]
             self._progress.set()
         if self._is_popping:
             self._send_soon()
+
+    def _reply(self, inbox: str | None, message: object) -> None:
+        if inbox is None:
+            return
+        try:
+            self._replies.append(encode({"queue": inbox, "messages": (message,)}))
+        except Exception:  # noqa: BLE001 - the encoder runs the payload's own code
+            log.exception("a reply of %r cannot be encoded", self._queue)
+            self._reply(inbox, REPLY_REFUSED)
 
     async def _send_overdue(self) -> None:
         async with self._gate:
@@ -155,5 +178,9 @@ class Server:
         if is_about_body(error) and (half := len(replies) // 2):
             await self._send(replies[:half])
             await self._send(replies[half:])
-        else:
-            log.warning("%d replies of %r have failed: %s", len(replies), self._queue, error)
+            return
+        log.warning("%d replies of %r have failed: %s", len(replies), self._queue, error)
+        # An older broker refuses every error.
+        if error.status in (400, 413) and not replies[0].endswith(encode([REPLY_REFUSED]) + b"}"):
+            inbox = decode(ANY, replies[0][: replies[0].index(b',"messages":[')] + b"}")["queue"]
+            await self._send([encode({"queue": inbox, "messages": (REPLY_REFUSED,)})])

@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec.json import Decoder
 
-from ._error import Error
+from ._error import Error, WorkerError
 
 T = TypeVar("T")
 
@@ -28,15 +28,24 @@ class Outcome(Shape):
     code: str | None = None
     error: str = ""
     retry_after_ms: int | None = None
+    reason: str | None = None
+    worker_error: dict[str, Any] | None = None
+    stopping: bool = False
 
     def as_error(self) -> Error:
+        if self.worker_error:
+            return WorkerError(self.worker_error["code"], self.worker_error.get("message") or "")
         retry_after = None if self.retry_after_ms is None else self.retry_after_ms / 1000
-        return Error(self.code or "bad_response", self.error, self.status, retry_after)
+        error = Error(self.code or "bad_response", self.error, self.status, retry_after)
+        error.reason = self.reason
+        return error
 
 
 class Job(Shape):
     payload: Any
     reply_to: str | None = None
+    deadline_ms: int | None = None
+    headers: dict[str, str] | None = None
 
 
 class Exchanged(Shape):

@@ -54,6 +54,7 @@ pub(crate) struct Request<'a> {
 
 pub(crate) struct Brokers {
     pub timeout: Duration,
+    pub deadline: Option<Duration>,
     endpoints: Vec<Arc<Endpoint>>,
     current: AtomicUsize,
     idle: Mutex<Vec<Connection>>,
@@ -67,6 +68,7 @@ impl Brokers {
         }
         Ok(Self {
             timeout: config.timeout,
+            deadline: config.deadline,
             endpoints: config
                 .urls
                 .iter()

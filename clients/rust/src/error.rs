@@ -1,8 +1,8 @@
-//! The one type of error.
+//! The type of errors, and that of a worker's own.
 
 use std::{fmt, time::Duration};
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::response::Head;
 
@@ -28,6 +28,10 @@ pub struct Error {
     pub status: Option<u16>,
     /// When the broker suggests trying again.
     pub retry_after: Option<Duration>,
+    /// With the code `no_reply`: why, such as `timeout` or `handler_failed`.
+    pub reason: Option<Box<str>>,
+    /// With the code `worker_error`: the error.
+    pub worker_error: Option<Box<WorkerError>>,
     /// Whether the cause may pass, or another broker may do better.
     pub(crate) is_transient: bool,
 }
@@ -35,7 +39,15 @@ pub struct Error {
 impl Error {
     pub(crate) fn new(code: &str, message: impl fmt::Display) -> Self {
         let is_transient = matches!(code, "unreachable" | "connection_lost" | "timeout");
-        Self { code: code.to_owned(), message: message.to_string(), status: None, retry_after: None, is_transient }
+        Self {
+            code: code.to_owned(),
+            message: message.to_string(),
+            status: None,
+            retry_after: None,
+            reason: None,
+            worker_error: None,
+            is_transient,
+        }
     }
 
     pub(crate) fn invalid_input(message: impl fmt::Display) -> Self {
@@ -72,11 +84,51 @@ impl fmt::Display for Error {
         if let Some(status) = self.status {
             write!(formatter, "{status} ")?;
         }
-        write!(formatter, "{}: {}", self.code, self.message)
+        write!(formatter, "{}: {}", self.code, self.message)?;
+        self.worker_error.iter().try_for_each(|error| write!(formatter, ": {error}"))
     }
 }
 
 impl std::error::Error for Error {}
+
+/// What a handler of [`serve_calls`](crate::Client::serve_calls) returns in place of a reply, and its caller finds in
+/// [`Error::worker_error`].
+///
+/// `?` turns any other error into one with the code `handler_failed`. Its text is logged, and is not sent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct WorkerError {
+    /// The cause, for programs.
+    pub code: String,
+    /// The cause, for people.
+    #[serde(default, deserialize_with = "text_or_null")]
+    pub message: String,
+}
+
+fn text_or_null<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    Option::deserialize(deserializer).map(Option::unwrap_or_default)
+}
+
+impl WorkerError {
+    pub(crate) const HANDLER_FAILED: &str = "handler_failed";
+
+    /// The code must not be empty.
+    pub fn new(code: impl Into<String>, message: impl fmt::Display) -> Self {
+        Self { code: code.into(), message: message.to_string() }
+    }
+}
+
+impl<E: std::error::Error> From<E> for WorkerError {
+    fn from(error: E) -> Self {
+        Self::new(Self::HANDLER_FAILED, error)
+    }
+}
+
+impl fmt::Display for WorkerError {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}: {}", self.code, self.message)
+    }
+}
 
 /// How the broker reports on a request, or on one of its parts.
 #[derive(Default, Deserialize)]
@@ -86,6 +138,8 @@ pub(crate) struct Outcome {
     code: Option<String>,
     error: Option<String>,
     retry_after_ms: Option<u64>,
+    reason: Option<Box<str>>,
+    worker_error: Option<Box<WorkerError>>,
 }
 
 impl From<Outcome> for Error {
@@ -95,6 +149,8 @@ impl From<Outcome> for Error {
             message: outcome.error.unwrap_or_default(),
             status: Some(outcome.status),
             retry_after: outcome.retry_after_ms.map(Duration::from_millis),
+            reason: outcome.reason,
+            worker_error: outcome.worker_error,
             is_transient: outcome.status >= 500 || outcome.status == 408,
         }
     }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, Result};
+use crate::{Error, PushEphemeral, Result};
 
 /// Appends a prefix and the JSON of a name or a number.
 pub(crate) fn append(out: &mut Vec<u8>, prefix: &str, value: impl Serialize) {
@@ -25,11 +25,24 @@ pub(crate) fn append_payload(out: &mut Vec<u8>, prefix: &str, payload: impl Seri
     Ok(())
 }
 
+/// Appends the member `headers` behind another, if there are any.
+pub(crate) fn append_headers(out: &mut Vec<u8>, headers: Option<&[(&str, &str)]>) {
+    if let Some(headers @ [_, ..]) = headers {
+        for (index, (name, value)) in headers.iter().enumerate() {
+            append(out, if index == 0 { r#","headers":{"# } else { "," }, name);
+            append(out, ":", value);
+        }
+        out.push(b'}');
+    }
+}
+
 /// The body of an ephemeral push, which is also a part of an exchange.
-pub(crate) fn ephemeral_push(queue: &str, partition: Option<&str>, payload: impl Serialize) -> Result<Vec<u8>> {
+pub(crate) fn ephemeral_push(options: PushEphemeral<'_>, payload: impl Serialize) -> Result<Vec<u8>> {
     let mut push = Vec::with_capacity(256);
-    append_queue(&mut push, "{", queue, partition);
-    append_payload(&mut push, r#","messages":[{"payload":"#, payload, "}]}")?;
+    append_queue(&mut push, "{", options.queue, options.partition);
+    append_payload(&mut push, r#","messages":[{"payload":"#, payload, "")?;
+    append_headers(&mut push, options.headers);
+    push.extend_from_slice(b"}]}");
     Ok(push)
 }
 

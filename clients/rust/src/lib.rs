@@ -8,13 +8,15 @@ mod json;
 mod options;
 mod queues;
 mod response;
+mod serve;
 mod workers;
 
 use std::sync::{Arc, atomic::AtomicBool};
 
-pub use error::Error;
+pub use error::{Error, WorkerError};
 pub use options::{Call, Config, Pop, PopEphemeral, Push, PushEphemeral, Serve, Work};
 pub use queues::Message;
+pub use serve::Request;
 /// The version that [`Config::tls`] takes.
 pub use tokio_rustls::rustls;
 

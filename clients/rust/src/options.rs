@@ -12,6 +12,7 @@ pub struct Config {
     pub(crate) token: Option<String>,
     pub(crate) tls: Option<Arc<ClientConfig>>,
     pub(crate) timeout: Duration,
+    pub(crate) deadline: Option<Duration>,
 }
 
 impl Config {
@@ -22,6 +23,7 @@ impl Config {
             token: None,
             tls: None,
             timeout: Duration::from_secs(30),
+            deadline: None,
         }
     }
 
@@ -38,6 +40,11 @@ impl Config {
     /// The time that an operation has for all its attempts, on top of a pop's wait. 30 s by default, and a day at most.
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout: timeout.min(Duration::from_hours(24)), ..self }
+    }
+
+    /// The default for the [deadline](Call::deadline) of calls; none by default.
+    pub fn deadline(self, deadline: Duration) -> Self {
+        Self { deadline: Some(deadline), ..self }
     }
 }
 
@@ -84,6 +91,12 @@ options! {
         partition: &'a str,
         /// How long to wait for the reply, instead of the client's timeout. Five minutes at most.
         timeout: Duration,
+        /// The same, and afterwards the call is not started any more. With only a timeout, it stays in its queue.
+        deadline: Duration,
+        /// Whether it fails at once if its queue has no worker; false by default.
+        fail_fast: bool,
+        /// The request's headers, as names and values.
+        headers: &'a [(&'a str, &'a str)],
     }
     Serve for serve {
         /// Takes only this partition's requests.
@@ -122,6 +135,8 @@ options! {
     PushEphemeral for push_ephemeral {
         /// The message's partition, instead of `Default`.
         partition: &'a str,
+        /// The message's headers, as names and values.
+        headers: &'a [(&'a str, &'a str)],
     }
     PopEphemeral for pop_ephemeral {
         /// The consumer group.

@@ -15,7 +15,7 @@ use serde_json::{Value, json, value::RawValue};
 use crate::{
     Client, Error, Pop, PopEphemeral, Push, PushEphemeral, Result,
     brokers::{Request, Retry, WAIT_MAX},
-    json::{append, append_payload, append_queue, ephemeral_push, parse},
+    json::{append, append_headers, append_payload, append_queue, ephemeral_push, parse},
 };
 
 /// A popped message, of either kind of queue.
@@ -27,7 +27,7 @@ pub struct Message {
     pub queue: String,
     /// Its partition.
     pub partition: String,
-    /// Its headers that are text. Ephemeral messages have none.
+    /// Its headers that are text.
     pub headers: BTreeMap<String, String>,
     /// How often it was delivered, this time included.
     pub attempts: u32,
@@ -108,13 +108,7 @@ impl Client {
         let mut body = Vec::new();
         append_queue(&mut body, r#"{"items":[{"#, options.queue, options.partition);
         append(&mut body, r#","transactionId":"#, &id);
-        if let Some(headers @ [_, ..]) = options.headers {
-            for (index, (name, value)) in headers.iter().enumerate() {
-                append(&mut body, if index == 0 { r#","headers":{"# } else { "," }, name);
-                append(&mut body, ":", value);
-            }
-            body.push(b'}');
-        }
+        append_headers(&mut body, options.headers);
         append_payload(&mut body, r#","payload":"#, payload, "}]}")?;
         let result = &self.post("push", &body, None).await?[0];
         if let Some(warning) = result["warning"].as_str().filter(|_| self.warned_queues.insert(options.queue)) {
@@ -149,7 +143,7 @@ impl Client {
         payload: &(impl Serialize + ?Sized),
     ) -> Result<()> {
         let options = queue.into();
-        let body = ephemeral_push(options.queue, options.partition, payload)?;
+        let body = ephemeral_push(options, payload)?;
         self.brokers.send(Request { route: "ephemeral/push", body: &body, ..Request::default() }).await.map(drop)
     }
 

@@ -11,10 +11,11 @@ use queen_ephemeral::{Looked, Popped as Outcome};
 use queen_fabric::port::{Incoming, Ticket};
 use queen_ids::QueueKey;
 use queen_runtime as rt;
+use queen_wire::peer::Purpose;
 
 use crate::{
     http::Edge,
-    peers::{DEFAULT_PARTITION, InboxRequest, Owner},
+    peers::{DEFAULT_PARTITION, InboxRequest, Owner, is_offer},
     shard::{
         error::ApiError,
         held_pushes::Pushed,
@@ -68,8 +69,9 @@ impl Edge {
         }
     }
 
-    fn serve_ask(self: &Rc<Self>, ticket: Ticket, mut ask: Ask) {
+    fn serve_ask(self: &Rc<Self>, ticket: Ticket, ask: Ask) {
         let has_moved = match &ask {
+            Ask::Push(offer) if is_offer(&offer.partition) => !self.has_inbox(offer.key.tenant, &offer.key.queue),
             Ask::Push(push) => self.has_moved(&push.key, &push.partition),
             Ask::PushShared(push) => self.has_moved(&push.key, &push.partition),
             Ask::Pop(pop) => self.pop_has_moved(pop),
@@ -78,6 +80,14 @@ impl Edge {
         if has_moved {
             return self.lanes.answer(ticket, Answer::Moved(Box::new(ask)));
         }
+        let mut ask = match ask {
+            Ask::Push(reply) if self.may_be_elsewhere(reply.key.tenant, &reply.key.queue) => {
+                return self.answer_later(ticket, "offer", async move |edge| {
+                    edge.offer_reply(*reply).await.map_or_else(refused, Answer::Pushed)
+                });
+            }
+            ask => ask,
+        };
         if let Ask::Push(push) = &mut ask
             && let Err(error) = self.admit_reply(push)
         {
@@ -99,7 +109,7 @@ impl Edge {
                     Answer::Pushed(edge.has_undelivered_request(&question).await.into())
                 });
             }
-            Ask::Push(reply) if self.is_guarded_inbox(reply.key.tenant, &reply.key.queue) => {
+            Ask::Push(reply) if !reply.ends.is_empty() && self.is_guarded_inbox(reply.key.tenant, &reply.key.queue) => {
                 let (edge, screened) = (Rc::clone(self), self.screen_reply(*reply));
                 let serve =
                     async move { edge.answer_push(ticket, screened.await.and_then(|reply| edge.serve_push(reply))) };
@@ -224,15 +234,23 @@ impl Edge {
     }
 
     fn serve_push(&self, push: PushAsk) -> Result<Pushed, ApiError> {
-        if push.ends.len() == 1 && push.bytes.len() > coop::STEP_BYTES {
-            return self.push_large_here(push);
-        }
-        let (key, partition) = (&push.key, &push.partition);
-        match push.reply_to.as_deref() {
-            Some(inbox) => {
-                self.push_request_here(self.engine_now_ms(), key.tenant, &key.queue, partition, &push.bytes, inbox)
+        let (key, partition, now_ms) = (&push.key, &push.partition, self.engine_now_ms());
+        match (push.purpose, push.request()) {
+            (Purpose::Withdrawal(call), _) => {
+                self.engine.borrow_mut().withdraw(now_ms, key.tenant, call);
+                self.timers.rearm(self);
+                Ok(Pushed::Now(0))
             }
-            None => self.push_here(self.engine_now_ms(), key.tenant, &key.queue, partition, push.payloads()),
+            (Purpose::Failure(reason, Some(call)), _) => {
+                self.fail_call_here(key, call, reason);
+                Ok(Pushed::Now(0))
+            }
+            (Purpose::Failure(..) | Purpose::WorkerError, _) => Ok(self.push_owned_reply(push)),
+            _ if push.ends.len() == 1 && push.bytes.len() > coop::STEP_BYTES => self.push_large_here(push),
+            (_, Some(request)) => {
+                self.push_request_here(now_ms, key.tenant, &key.queue, partition, &push.bytes, request)
+            }
+            (_, None) => self.push_here(now_ms, key.tenant, &key.queue, partition, push.payloads()),
         }
     }
 
@@ -313,6 +331,8 @@ impl Edge {
             reply_to: Some(&ask.reply_to),
             wait_ms: ask.wait_ms,
             requester: ask.requester,
+            has_deadline: ask.has_deadline,
+            fails_fast: ask.fails_fast,
         };
         let waiter = self.outlet.waiters().borrow_mut().add_for_shard(ticket);
         self.request_here(self.engine_now_ms(), &request, waiter)

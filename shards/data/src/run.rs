@@ -2,6 +2,7 @@
 
 use std::{future::Future, rc::Rc, time::Duration};
 
+use futures_util::future::join;
 use queen_ephemeral::Millis;
 use queen_listener::net::listener::stamp_arrivals;
 use queen_runtime as rt;
@@ -57,6 +58,7 @@ pub async fn run(mut init: ShardInit, stop: impl Future<Output = ()>, listening:
     let listeners = addresses.into_iter().flatten().map(rt::TcpListener::bind).collect::<Result<Vec<_>, _>>()?;
     listeners.iter().for_each(stamp_arrivals);
     rt::spawn_local(timers::run_engine(Rc::clone(&shard))).detach();
+    rt::spawn_local(Rc::clone(&peers).send_notices()).detach();
     rt::spawn_local(timers::run_sweep(Rc::clone(&shard))).detach();
     rt::spawn_local(Rc::clone(&edge).sample_every_second()).detach();
     rt::spawn_local(Rc::clone(&peers).run_declarations()).detach();
@@ -74,6 +76,7 @@ pub async fn run(mut init: ShardInit, stop: impl Future<Output = ()>, listening:
     }
     let ports = OpenPorts::new(&edge, listeners, unix_socket);
     let kafka_port = edge.kafka.as_ref().map(kafka::open_port).transpose()?;
+    shard.engine.borrow_mut().expect_workers(shard.engine_now_ms());
     listening();
     stop.await;
     shard.node.stop();
@@ -84,10 +87,11 @@ pub async fn run(mut init: ShardInit, stop: impl Future<Output = ()>, listening:
     if shard.node.cluster.is_some() {
         // The ports stay open until the end, because peers may connect to ask for partitions that are to come to them.
         edge.rembus.end_links().await;
-        edge.drain(deadline_ms).await;
+        join(edge.finish_calls(deadline_ms), edge.drain(deadline_ms)).await;
         edge.hand_over_slas(deadline_ms).await;
         ports.close().await;
     } else {
+        edge.finish_calls(deadline_ms).await;
         ports.close().await;
         edge.rembus.end_links().await;
         edge.drain(deadline_ms).await;
@@ -112,19 +116,12 @@ impl Edge {
         }
     }
 
-    /// Answers the parked pops, lets requests in flight finish within the grace period, and waits until no other shard
-    /// needs this one. No pop parks from now on (see `pop_here`).
+    /// Lets requests in flight finish within the grace period, and waits until no other shard needs this one.
     async fn drain(&self, deadline_ms: Millis) {
-        if self.node.cluster.is_some() {
-            // Pops of other nodes continue at the next owners of their partitions. Those of this node's clients are
-            // answered.
-            self.release_parked_pops();
-        }
-        self.engine.borrow_mut().release_waiters(self.engine_now_ms(), &mut &self.outlet);
-        self.timeouts.wake_all();
         let since_ms = self.now_ms();
         let is_done = || {
             self.clients() == 0
+                && !self.node.has_last_calls()
                 && self.kafka.as_ref().is_none_or(|kafka| kafka.connections() == 0)
                 && !self.is_handing_over(self.now_ms() - since_ms)
         };

@@ -32,13 +32,15 @@ const GRACE: Duration = Duration::from_secs(1);
 /// So many ids fit into a batch.
 const CANCELS_MAX: usize = BATCH_BYTES_MAX / "18446744073709551615,".len();
 
-/// A line of a response. That which passes the open calls on has no id.
+/// A line of a response. Those that pass the open calls on or announce a stop have no id.
 #[derive(Deserialize)]
 struct Line<'a> {
     id: Option<u64>,
     #[serde(borrow)]
     reply: Option<&'a RawValue>,
     status: Option<u16>,
+    #[serde(default)]
+    stopping: bool,
 }
 
 pub(super) struct Link {
@@ -47,7 +49,7 @@ pub(super) struct Link {
     can_pipeline: bool,
     /// Whether the latest batch needs the connection for itself.
     is_exclusive: bool,
-    /// Whether it only finishes its open calls, because the broker has failed.
+    /// Whether it only finishes its open calls, because the broker has failed or stops.
     is_draining: bool,
     open: BTreeMap<u64, OpenCall>,
     next_id: u64,
@@ -108,7 +110,12 @@ impl Link {
                 continue;
             };
             append(&mut body, if self.next_id == first_id { r#"{"id":"# } else { r#",{"id":"# }, self.next_id);
-            append(&mut body, r#","timeout":"#, (call.deadline - now).as_millis() as u64 + 1);
+            let left_ms = (call.deadline - now).as_millis() as u64 + 1;
+            // An older broker knows only this.
+            append(&mut body, r#","timeout":"#, left_ms);
+            if call.has_deadline {
+                append(&mut body, r#","deadline":"#, left_ms);
+            }
             body.extend_from_slice(&call.members);
             self.open.insert(self.next_id, call);
             self.next_id += 1;
@@ -198,6 +205,9 @@ impl Link {
         for end in memchr::memchr_iter(b'\n', lines) {
             let text = &lines[std::mem::replace(&mut start, end + 1)..end];
             let line: Line<'_> = parse(text)?;
+            if line.stopping && !std::mem::replace(&mut self.is_draining, true) {
+                self.brokers.fail_over(&self.connection.endpoint);
+            }
             let result: Result<Bytes> = match (line.reply, line.status) {
                 (Some(reply), _) => Ok(lines.slice_ref(reply.get().as_bytes())),
                 (None, None) => Ok(Bytes::from_static(b"null")),

@@ -19,13 +19,13 @@ use tokio::{
 use crate::{
     Call, Client, Error, Result,
     brokers::{BATCH_BYTES_MAX, CONNECTIONS_MAX, WAIT_MAX},
-    json::{append_payload, append_queue},
+    json::{append_headers, append_payload, append_queue},
 };
 
 const OPEN_BYTES_MAX: usize = 64 << 20;
 /// Below the 10,000 messages that a queue holds by default.
 const OPEN_CALLS_MAX: usize = 8192;
-const PREFIX_BYTES_MAX: usize = r#"{"id":18446744073709551615,"timeout":300000,"#.len();
+const PREFIX_BYTES_MAX: usize = r#"{"id":18446744073709551615,"timeout":300000,"deadline":300000,"#.len();
 
 pub(crate) struct Calls {
     /// Started by the first call. `bytes` bounds the channel.
@@ -46,9 +46,11 @@ impl Calls {
 }
 
 struct OpenCall {
-    /// The end of its JSON object, after `id` and `timeout`.
+    /// The end of its JSON object, after `id`, `timeout` and `deadline`.
     members: Vec<u8>,
     deadline: Instant,
+    /// Whether the broker is told that this is a deadline.
+    has_deadline: bool,
     /// Whether it was in a batch that one bad call may have spoilt.
     goes_alone: bool,
     /// Closed if the call is cancelled.
@@ -97,11 +99,11 @@ impl Backlog {
 }
 
 impl Client {
-    /// Sends a request to an ephemeral queue, and returns a worker's reply. Dropping the future cancels the wait, but a
-    /// request that was sent may still be served.
+    /// Sends a request to an ephemeral queue, and returns a worker's reply. Dropping the future cancels the call. Without a
+    /// [deadline](Call::deadline), a request that was sent may still be served.
     ///
     /// # Errors
-    /// `no_reply` at the timeout or when the broker stops, and `timeout` a second later if the broker is silent. A
+    /// `worker_error`, or `no_reply` with its [`reason`](Error::reason), or `timeout` a second late if the broker is silent. A
     /// request that may have been pushed is never sent again.
     pub async fn call<'a, R: DeserializeOwned>(
         &self,
@@ -109,9 +111,15 @@ impl Client {
         payload: &(impl Serialize + ?Sized),
     ) -> Result<R> {
         let options = queue.into();
-        let deadline = Instant::now() + options.timeout.unwrap_or(self.brokers.timeout).min(WAIT_MAX);
+        let limit = options.deadline.or(self.brokers.deadline);
+        let timeout = options.timeout.into_iter().chain(limit).min().unwrap_or(self.brokers.timeout);
+        let deadline = Instant::now() + timeout.min(WAIT_MAX);
         let mut members = Vec::with_capacity(256);
         append_queue(&mut members, ",", options.queue, options.partition);
+        append_headers(&mut members, options.headers);
+        if options.fail_fast == Some(true) {
+            members.extend_from_slice(br#","failFast":true"#);
+        }
         append_payload(&mut members, r#","payload":"#, payload, "}")?;
 
         let closed = || Error::new("closed", "the runtime of this client has shut down");
@@ -131,7 +139,8 @@ impl Client {
             }
         };
         let (caller, reply) = oneshot::channel();
-        let call = OpenCall { members, deadline, goes_alone: false, caller, _permit: permit };
+        let call =
+            OpenCall { members, deadline, has_deadline: limit.is_some(), goes_alone: false, caller, _permit: permit };
         self.calls
             .dispatcher
             .get_or_init(|| dispatcher::start(Arc::clone(&self.brokers)))

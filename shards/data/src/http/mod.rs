@@ -22,7 +22,8 @@ pub(crate) mod fields;
 pub(crate) mod guard;
 mod handler;
 pub(crate) mod ignored;
-pub(crate) mod links;
+pub(crate) mod last_calls;
+mod links;
 pub(crate) mod listener;
 pub(crate) mod members;
 pub(crate) mod observe;
@@ -92,6 +93,8 @@ pub(crate) struct Edge {
     is_port_closed: Cell<bool>,
     /// The shutdown grace period has expired. Connections close at once, whatever they are doing.
     is_grace_over: Cell<bool>,
+    /// Whether the node stops, and waits for no more replies.
+    are_calls_over: Cell<bool>,
 }
 
 impl Edge {
@@ -121,6 +124,7 @@ impl Edge {
             late_connections: Cell::new(0),
             is_port_closed: Cell::new(false),
             is_grace_over: Cell::new(false),
+            are_calls_over: Cell::new(false),
             peers,
         }
     }

@@ -10,7 +10,7 @@ use queen_ephemeral::AckOutcome;
 use queen_runtime::Notify;
 use queen_wire::{
     json::write::{Value, member},
-    response::{self, ContentType},
+    response::ContentType,
 };
 
 use crate::shard::{
@@ -92,7 +92,7 @@ impl Reply {
 impl From<ApiError> for Reply {
     fn from(error: ApiError) -> Self {
         let mut body = Vec::with_capacity(48 + error.message.len());
-        response::append_error(&mut body, &error.message, error.code.word());
+        Value::new(&mut body).object(|body| error.append_members(body));
         let mut reply = Self::json(error.code.status(), body);
         reply.retry_after_s = error.retry_after_s();
         reply.code = Some(error.code);

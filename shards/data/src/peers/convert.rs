@@ -2,7 +2,7 @@
 //! the links to other nodes.
 
 use queen_auth::Access;
-use queen_ids::{QueueKey, TenantId};
+use queen_ids::{NoReplyReason, QueueKey, TenantId};
 use queen_wire::peer::{self, Refusal};
 
 use super::DEFAULT_PARTITION;
@@ -70,6 +70,7 @@ pub(super) fn local_ask(tenant: TenantId, ask: peer::Ask) -> Option<Ask> {
             bytes: push.bytes,
             ends: push.ends.into_iter().map(|end| end as usize).collect(),
             reply_to: push.reply_to,
+            purpose: push.purpose,
         })),
         peer::Ask::Pop(pop) => Ask::Pop(Box::new(PopAsk {
             key: key(pop.queue),
@@ -88,6 +89,8 @@ pub(super) fn local_ask(tenant: TenantId, ask: peer::Ask) -> Option<Ask> {
             reply_to: request.reply_to,
             wait_ms: request.wait_ms,
             requester: request.requester,
+            has_deadline: request.has_deadline,
+            fails_fast: request.fails_fast,
         })),
         peer::Ask::Ack(ack) => Ask::Ack(Box::new(AckAsk { key: key(ack.queue), group: ack.group, acks: ack.acks })),
         _ => return None,
@@ -105,6 +108,7 @@ pub(super) fn peer_push(push: PushAsk) -> Result<peer::Ask, ApiError> {
         bytes: push.bytes,
         ends: push.ends.into_iter().map(end).collect::<Result<_, _>>()?,
         reply_to: push.reply_to,
+        purpose: push.purpose,
     }))
 }
 
@@ -128,6 +132,8 @@ pub(super) fn peer_request_reply(request: RequestAsk) -> peer::Ask {
         reply_to: request.reply_to,
         wait_ms: request.wait_ms,
         requester: request.requester,
+        has_deadline: request.has_deadline,
+        fails_fast: request.fails_fast,
     })
 }
 
@@ -147,13 +153,27 @@ pub(super) fn peer_results(results: AckResults) -> Vec<(String, peer::AckOutcome
 
 /// An error of this node as a refusal for another one.
 pub(crate) fn peer_refusal(error: &ApiError) -> Refusal {
-    Refusal { code: error.code.word().to_owned(), message: error.message.clone(), retry_after_s: error.retry_after_s() }
+    let detail =
+        error.worker_error.as_deref().or(error.reason.map(NoReplyReason::as_str)).unwrap_or_default().to_owned();
+    Refusal {
+        code: error.code.word().to_owned(),
+        message: error.message.clone(),
+        retry_after_s: error.retry_after_s(),
+        detail,
+    }
 }
 
 /// A refusal of another node as an error of this one.
 pub(super) fn local_error(refusal: Refusal) -> ApiError {
     let code = Code::from_word(&refusal.code).unwrap_or(Code::EphemeralForwardFailed);
-    let error = ApiError::new(code, refusal.message);
+    let mut error = ApiError::new(code, refusal.message);
+    match code {
+        Code::NoReply => {
+            error.reason = Some(NoReplyReason::from_word(&refusal.detail).unwrap_or(NoReplyReason::Timeout))
+        }
+        Code::WorkerError => error.worker_error = Some(refusal.detail.into()),
+        _ => {}
+    }
     match refusal.retry_after_s {
         Some(seconds) => error.with_retry_after_s(seconds.into()),
         None => error,

@@ -178,6 +178,12 @@ impl Peers {
             rt::sleep(SILENT_MAX).await;
         }
         self.update_links();
+        while self.links.may_have_older_calls(&self)
+            && self.links.all().iter().any(|link| !self.is_member(link.member()))
+        {
+            rt::sleep(SILENT_MAX).await;
+            self.update_links();
+        }
     }
 
     /// Returns whether no previous owner is left.

@@ -237,10 +237,17 @@ impl Peers {
     }
 
     fn send(&self, piece: Piece, in_flight: &mut InFlightPieces) {
-        let Piece { id, to, key, bytes } = piece;
+        let Piece { id, to, key, bytes, terms_bytes: later_bytes } = piece;
         let PartitionKey { tenant, queue, partition } = key;
-        let ask =
-            Ask::Chunk(Chunk { transfer: id.transfer, index: id.index, last: id.is_last, queue, partition, bytes });
+        let ask = Ask::Chunk(Chunk {
+            transfer: id.transfer,
+            index: id.index,
+            last: id.is_last,
+            queue,
+            partition,
+            bytes,
+            later_bytes,
+        });
         let link = self.links.get(&to);
         match link.and_then(|link| link.ask(&convert::request(tenant, ask)).ok()) {
             Some(answer) => in_flight.push_back((id, answer)),

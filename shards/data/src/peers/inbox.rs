@@ -5,8 +5,9 @@ use std::rc::Rc;
 
 use queen_coop as coop;
 use queen_ephemeral::{InboxId, Millis, WaiterId, inbox::GeneratedName, reply_to_bytes};
-use queen_ids::{QueueKey, TenantId};
+use queen_ids::{CallTerms, QueueKey, TenantId};
 use queen_runtime as rt;
+use queen_wire::peer::Purpose;
 
 use super::{Owner, Peers};
 use crate::shard::{
@@ -29,6 +30,10 @@ pub(crate) struct InboxRequest<'r> {
     pub(crate) wait_ms: u64,
     /// A hash of the user's name, if it has chosen the inbox. Otherwise 0.
     pub(crate) requester: u64,
+    /// Whether the wait is a deadline.
+    pub(crate) has_deadline: bool,
+    /// Whether it is refused if its queue has no worker.
+    pub(crate) fails_fast: bool,
 }
 
 impl Peers {
@@ -39,7 +44,8 @@ impl Peers {
         request: &InboxRequest<'_>,
         waiter: WaiterId,
     ) -> Result<(), ApiError> {
-        let &InboxRequest { tenant, queue, partition, payload, reply_to, wait_ms, requester } = request;
+        let &InboxRequest { tenant, queue, partition, payload, reply_to, wait_ms, requester, has_deadline, fails_fast } =
+            request;
         // The shard that sent this may not know yet that ephemeral queues are disabled.
         if !self.grants.is_ephemeral_enabled() {
             self.outlet.waiters().borrow_mut().remove(waiter);
@@ -50,6 +56,11 @@ impl Peers {
             self.outlet.waiters().borrow_mut().remove(waiter);
             ApiError::new(Code::InboxInUse, format!("Inbox {:?}: {error}", reply_to.unwrap_or_default()))
         })?;
+        if has_deadline {
+            self.engine.borrow_mut().set_target_of_inbox(inbox, queue, partition);
+        }
+        let terms =
+            CallTerms { id: self.engine.borrow().call_of(inbox), wait_ms: wait_ms as u32, has_deadline, fails_fast };
         if self.users.is_some() {
             self.engine.borrow_mut().set_queue_of_inbox(inbox, queue);
             if reply_to.is_some_and(|name| self.inbox_holders.hold((tenant, name), requester, now_ms, wait_ms)) {
@@ -72,7 +83,7 @@ impl Peers {
                 && owner == Owner::Local
                 && self.owner(tenant, queue, partition) == self.id()
             {
-                match self.push_request_here(now_ms, tenant, queue, partition, payload, reply_to)? {
+                match self.push_request_here(now_ms, tenant, queue, partition, payload, (reply_to, terms))? {
                     Pushed::Now(_) => {}
                     Pushed::Held(answer) => {
                         self.finish_push(inbox, self.follow_moves(answer.into_reply(self)).outcome())
@@ -84,8 +95,8 @@ impl Peers {
                 let (mut bytes, ends) =
                     (Vec::with_capacity(payload.len() + reply_to_bytes(Some(reply_to))), vec![payload.len()]);
                 coop::pausable(|| coop::append(&mut bytes, payload));
-                let ask =
-                    PushAsk { key, partition: partition.to_owned(), bytes, ends, reply_to: Some(reply_to.to_owned()) };
+                let (reply_to, purpose) = (Some(reply_to.to_owned()), Purpose::Call(terms));
+                let ask = PushAsk { key, partition: partition.to_owned(), bytes, ends, reply_to, purpose };
                 self.finish_push(inbox, self.forward_call(&owner, Box::new(ask))?);
             }
             Ok(())
@@ -102,6 +113,11 @@ impl Peers {
         let peers = Rc::clone(self);
         rt::spawn_local(async move {
             let Outcome::Refused(refusal) = push.await else { return };
+            if refusal.code == Code::EphemeralForwardFailed {
+                // It may have arrived.
+                peers.engine.borrow_mut().withdraw_request(peers.engine_now_ms(), inbox);
+                peers.timers.rearm(&peers);
+            }
             let waiter = peers.engine.borrow_mut().close_inbox(inbox);
             if let Some(waiter) = waiter {
                 peers.outlet.give(waiter, WaitResult::Refused(refusal));

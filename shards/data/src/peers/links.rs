@@ -1,9 +1,16 @@
 //! This shard's links to all other members. [`Links::update`] is called after each change of the members.
 
-use std::{cell::RefCell, collections::HashMap, rc::Rc, sync::Arc};
+use std::{
+    cell::{Cell, RefCell},
+    collections::HashMap,
+    rc::Rc,
+    sync::Arc,
+};
 
+use queen_ephemeral::Millis;
 use queen_fabric::members::{Member, Members};
 use queen_runtime::{self as rt, Task};
+use queen_wire::target::TIMEOUT_MAX_MS;
 
 use super::{
     link::{self, Link},
@@ -13,7 +20,11 @@ use crate::{peers::Peers, shard::error::ApiError};
 
 /// The links by member id.
 #[derive(Default)]
-pub(crate) struct Links(RefCell<HashMap<Arc<str>, LinkEntry>>);
+pub(crate) struct Links {
+    by_id: RefCell<HashMap<Arc<str>, LinkEntry>>,
+    /// Until then, calls may be open that began before the members last changed.
+    older_calls_until_ms: Cell<Option<Millis>>,
+}
 
 /// A link, its [`spare`], and the tasks that maintain them. Dropping the entry closes both, and their outstanding requests
 /// end with an error.
@@ -54,17 +65,27 @@ impl Links {
 
     /// The link to the member with an id, if there is one.
     pub(super) fn get(&self, id: &str) -> Option<Rc<Link>> {
-        self.0.borrow().get(id).map(LinkEntry::active)
+        self.by_id.borrow().get(id).map(LinkEntry::active)
     }
 
     /// The member with an id, if the link to it is up without a relay.
     pub(super) fn reached_directly(&self, id: &str) -> Option<Member> {
-        self.0.borrow().get(id).filter(|entry| entry.link.is_up()).map(|entry| entry.link.member().clone())
+        self.by_id.borrow().get(id).filter(|entry| entry.link.is_up()).map(|entry| entry.link.member().clone())
     }
 
     /// All links, also those to former members.
     pub(super) fn all(&self) -> Vec<Rc<Link>> {
-        self.0.borrow().values().map(LinkEntry::active).collect()
+        self.by_id.borrow().values().map(LinkEntry::active).collect()
+    }
+
+    pub(super) fn note_change_of_members(&self, now_ms: Millis) {
+        self.older_calls_until_ms.set(Some(now_ms + TIMEOUT_MAX_MS));
+    }
+
+    /// Whether a call may be open that began before the members last changed.
+    pub(super) fn may_have_older_calls(&self, peers: &Peers) -> bool {
+        self.older_calls_until_ms.update(|until_ms| until_ms.filter(|&until_ms| peers.now_ms() < until_ms));
+        self.older_calls_until_ms.get().is_some()
     }
 
     /// Opens links to new members, and closes those to nodes that are no longer needed.
@@ -76,17 +97,23 @@ impl Links {
                 others.push(former);
             }
         }
-        let is_needed = |entry: &LinkEntry| others.iter().any(|member| entry.is_for(member));
-        let closed: Vec<_> = self.0.borrow_mut().extract_if(|_, entry| !is_needed(entry)).collect();
+        // One that is leaving may still wait for replies.
+        let has_calls = |entry: &LinkEntry| {
+            entry.active().is_up()
+                && members.leaving.iter().any(|member| entry.is_for(member))
+                && self.may_have_older_calls(peers)
+        };
+        let is_needed = |entry: &LinkEntry| others.iter().any(|member| entry.is_for(member)) || has_calls(entry);
+        let closed: Vec<_> = self.by_id.borrow_mut().extract_if(|_, entry| !is_needed(entry)).collect();
         // This wakes the requests that were outstanding on these links. They may be sent over another link.
         drop(closed);
         for member in &others {
-            let link = self.0.borrow().get(&member.id).map(|entry| Rc::clone(&entry.link));
+            let link = self.by_id.borrow().get(&member.id).map(|entry| Rc::clone(&entry.link));
             if let Some(link) = link {
                 link.note_losses(member.losses);
             } else {
                 let entry = LinkEntry::open(peers, member);
-                self.0.borrow_mut().insert(Arc::clone(&member.id), entry);
+                self.by_id.borrow_mut().insert(Arc::clone(&member.id), entry);
             }
         }
     }

@@ -27,6 +27,8 @@ impl Peers {
             let members = payload_of!(MeshAnswer::Members, asked.await.answer);
             let before = self.mesh.members.replace(Some(Arc::clone(&members)));
             if self.node.cluster.is_some() {
+                self.links.note_change_of_members(self.now_ms());
+                self.engine.borrow_mut().expect_workers(self.engine_now_ms());
                 self.note_previous_owners(before.as_deref(), &members);
                 self.lost_members.update(before.as_deref(), &members, Instant::now());
                 self.links.update(&self, &members);

@@ -9,6 +9,7 @@
 //!   partition has arrived ([`deferrals`]).
 //! - Operations on a whole queue go to all members ([`broadcast`]): resets, [`declarations`], and listings
 //!   ([`shares`]).
+//! - The two ends of a call send each other [`notices`]. Replies follow an inbox that the members have left behind ([`moved_inbox`]).
 //! - Views of the whole cluster ask each member for [`reports`].
 //!
 //! Declarations pass through here on a single node as well. The HTTP handlers and the shard's pump call this layer
@@ -28,6 +29,8 @@ mod link;
 mod links;
 mod local_watch;
 mod members;
+mod moved_inbox;
+mod notices;
 mod pipe;
 mod placement;
 mod relay;
@@ -50,6 +53,7 @@ pub(crate) use self::{
     acks::AckOwner,
     convert::peer_refusal,
     inbox::InboxRequest,
+    moved_inbox::is_offer,
     reports::{Missing, Reporter},
     serve::serve,
     shares::ClusterTotal,

@@ -13,10 +13,10 @@ use std::{
 use queen_cluster::{Redirect, Redirects, Rejection};
 use queen_ephemeral::{Millis, inbox::GeneratedName};
 use queen_fabric::members::Member;
-use queen_ids::TenantId;
+use queen_ids::{NoReplyReason, TenantId};
 use queen_listener::net::semaphore::{Permit, Semaphore};
 use queen_runtime::Deadline;
-use queen_wire::peer::{Answer, Ask, Request};
+use queen_wire::peer::{Answer, Ask, Purpose, Push, Request};
 
 use super::{
     AckOwner, DEFAULT_PARTITION, Owner, convert,
@@ -109,12 +109,8 @@ impl RoutedRequest {
 
     fn new(peers: &Rc<Peers>, tenant: TenantId, ask: Ask, permit: Option<ParkedPermit>) -> Self {
         let now_ms = peers.now_ms();
-        let (wait_ms, waits_for_messages) = match &ask {
-            Ask::Pop(pop) => (pop.wait_ms, pop.wait_ms > 0),
-            Ask::Request(request) => (request.wait_ms, false),
-            _ => (0, false),
-        };
-        let wait_ends_ms = now_ms + wait_ms;
+        let waits_for_messages = matches!(&ask, Ask::Pop(pop) if pop.wait_ms > 0);
+        let wait_ends_ms = now_ms + ask.wait_ms().unwrap_or(0);
         Self {
             peers: Rc::clone(peers),
             request: convert::request(tenant, ask),
@@ -138,6 +134,12 @@ impl RoutedRequest {
         let now_ms = self.peers.now_ms();
         self.redirects.route(now_ms);
         self.shorten_wait(now_ms);
+        if let Ask::Push(Push { purpose: Purpose::Call(terms), .. }) = self.request.ask
+            && terms.has_deadline
+            && (terms.wait_ms == 0 || self.has_call_ended())
+        {
+            return Err(ApiError::no_reply(NoReplyReason::Timeout));
+        }
         let sent = if matches!(self.request.ask, Ask::Ack(_)) { self.route_acks() } else { self.route_to_owner() };
         self.proceed(sent)
     }
@@ -265,12 +267,8 @@ impl RoutedRequest {
 
     /// Lets the request wait only for what is left of its time. On a node that stops, pops do not wait.
     fn shorten_wait(&mut self, now_ms: Millis) {
-        let left_ms = self.wait_ends_ms.saturating_sub(now_ms);
-        match &mut self.request.ask {
-            Ask::Pop(pop) => pop.wait_ms = if self.peers.node.is_stopping() { 0 } else { pop.wait_ms.min(left_ms) },
-            Ask::Request(request) => request.wait_ms = request.wait_ms.min(left_ms),
-            _ => {}
-        }
+        let must_end = matches!(self.request.ask, Ask::Pop(_)) && self.peers.node.is_stopping();
+        self.request.ask.shorten_wait(if must_end { 0 } else { self.wait_ends_ms.saturating_sub(now_ms) });
     }
 
     /// Whether it is a request whose generated inbox, which is on this shard, has been closed.
@@ -316,7 +314,7 @@ impl RoutedRequest {
                 }
                 Stage::Queued => {
                     ready!(self.turn.as_ref().expect("it waits for one").poll_granted(cx));
-                    if self.has_call_ended() { Err(ApiError::no_reply()) } else { self.route() }
+                    if self.has_call_ended() { Err(ApiError::no_reply(NoReplyReason::Timeout)) } else { self.route() }
                 }
                 Stage::Remote(sent) => match ready!(sent.poll(cx)) {
                     Ok(Answer::Pushed(messages)) => return Poll::Ready(Outcome::Pushed(messages)),

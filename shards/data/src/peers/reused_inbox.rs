@@ -72,7 +72,7 @@ impl Peers {
         let (peers, tenant, engine) = (Rc::clone(self), reply.key.tenant, self.engine.borrow());
         let (id, queue, partition) = engine.guarded_inbox(tenant, &reply.key.queue).expect("the inbox is guarded");
         let (key, reply_to) = (QueueKey { tenant, queue: queue.to_owned() }, Some(reply.key.queue.clone()));
-        let question = PushAsk { key, partition: partition.to_owned(), bytes: Vec::new(), ends: Vec::new(), reply_to };
+        let question = PushAsk { reply_to, ..PushAsk::empty(key, partition.to_owned()) };
         async move {
             let owner = peers.owner_of(tenant, &question.key.queue, &question.partition);
             let is_undelivered = match peers.route_push(owner, Box::new(question))?.outcome().await {

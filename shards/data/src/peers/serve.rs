@@ -32,6 +32,7 @@ use queen_wire::{
 use super::{
     DEFAULT_PARTITION, Owner, PATH, Reporter, administer, convert,
     deferrals::Barrier,
+    is_offer,
     link::SILENCE_TIMEOUT,
     pipe::{FRAME_UNITS, Pipe},
     relay, reports,
@@ -264,8 +265,8 @@ impl AcceptedLink {
             if let Err(error) = poll_fn(|cx| barrier.poll(cx)).await {
                 return self.refuse(id, &error);
             }
-            if let Ask::Pop(pop) = &mut request.ask {
-                pop.wait_ms = pop.wait_ms.saturating_sub(barrier.held_for_ms());
+            if let Some(wait_ms) = request.ask.wait_ms() {
+                request.ask.shorten_wait(wait_ms.saturating_sub(barrier.held_for_ms()));
             }
             match self.dispatch(request) {
                 Ok(Dispatch::Deferred(again, deferred)) => (barrier, request) = (*again, *deferred),
@@ -325,6 +326,7 @@ impl AcceptedLink {
         };
         let waits = request.ask.waits();
         match peers.owner_of(tenant, queue, partition.unwrap_or(DEFAULT_PARTITION)) {
+            _ if partition.is_some_and(is_offer) => {}
             // The partition may have been adopted in an earlier attempt whose answer was lost.
             Owner::Remote(_) if let Ask::Chunk(chunk) = &request.ask => {
                 let ask = AdoptAsk { transfer: chunk.transfer, parcel: None };
@@ -359,7 +361,7 @@ impl AcceptedLink {
     /// Takes a piece of a partition. After the last one, the shard that owns the queue adopts the partition.
     fn take_piece(&self, tenant: TenantId, chunk: Chunk) -> Result<Dispatch, ApiError> {
         let peers = &self.peers;
-        let Chunk { transfer, index, last, queue, partition, bytes } = chunk;
+        let Chunk { transfer, index, last, queue, partition, bytes, .. } = chunk;
         let bytes_max = peers.node.config.ephemeral_max_bytes.saturating_mul(2);
         let arrived = self.pieces.borrow_mut().take((transfer, index), last, bytes, bytes_max);
         Ok(match arrived.map_err(|misfit| ApiError::piece_failed(&misfit.to_string()))? {
@@ -444,7 +446,7 @@ impl AcceptedLink {
         ));
         for claimed in ended.end().claims {
             self.peers.count_unconfirmed(-1);
-            claimed.requeue(&self.peers);
+            claimed.requeue_in_doubt(&self.peers);
         }
     }
 }

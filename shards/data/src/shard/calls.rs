@@ -14,6 +14,7 @@ use hashbrown::HashMap;
 use queen_coop as coop;
 use queen_ephemeral::WaiterId;
 use queen_fabric::budget::{Pool, PoolPermit};
+use queen_ids::NoReplyReason;
 use queen_listener::net::{
     budget::{Charge, UnsentBudget},
     requests::Reservation,
@@ -53,7 +54,7 @@ pub(crate) struct CallResult {
 
 impl CallResult {
     pub(crate) fn reply_bytes(&self) -> usize {
-        self.reply.as_ref().map_or(0, Vec::len)
+        self.reply.as_ref().map_or_else(ApiError::worker_bytes, Vec::len)
     }
 }
 
@@ -71,14 +72,21 @@ impl EndedCalls {
     /// one that the budget has no room for becomes an error.
     pub(super) fn add(&self, id: u64, result: &mut WaitResult, unsent: &UnsentBudget) -> Option<Waker> {
         let mut charge = None;
-        if let WaitResult::Replied(reply) = result {
-            self.reply_bytes.update(|bytes| bytes + reply.len());
+        let reply_bytes = match result {
+            WaitResult::Replied(reply) => reply.len(),
+            WaitResult::Refused(error) => error.worker_bytes(),
+            WaitResult::Popped(_) => 0,
+        };
+        if reply_bytes > 0 {
+            self.reply_bytes.update(|bytes| bytes + reply_bytes);
             if self.reply_bytes.get() > UNCHARGED_MAX_BYTES {
-                charge = unsent.charge(reply.len());
+                charge = unsent.charge(reply_bytes);
                 if charge.is_none() {
                     let message = "The request was served, but its reply was dropped: the memory for responses that \
                                    clients have not read is full (QUEEN_HTTP_MAX_UNSENT_BYTES)";
-                    *result = WaitResult::Refused(ApiError::new(Code::NoReply, message));
+                    let mut error = ApiError::no_reply(NoReplyReason::ReplyRefused);
+                    error.message = message.into();
+                    *result = WaitResult::Refused(error);
                 }
             }
         }
@@ -169,7 +177,7 @@ impl OpenCalls {
         let Some(OpenCall { operation, .. }) = self.by_id.get_mut(&id) else { return };
         match outcome_of(operation) {
             Some(outcome) => *operation = Operation::Ended(Some(outcome)),
-            None => self.end_with(id, ApiError::no_reply()),
+            None => self.end_with(id, ApiError::no_reply(NoReplyReason::Cancelled)),
         }
     }
 

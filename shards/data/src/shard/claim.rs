@@ -39,6 +39,14 @@ impl DeliveryClaim {
         }
     }
 
+    /// The same as [`requeue`](Self::requeue), if they may have reached the client after all.
+    pub(crate) fn requeue_in_doubt(mut self, shard: &Shard) {
+        if let Self::ThisShard(claim) | Self::OtherShard(claim, _) = &mut self {
+            claim.set_in_doubt();
+        }
+        self.requeue(shard);
+    }
+
     /// Makes the messages available again, because they have not reached the client.
     pub(crate) fn requeue(self, shard: &Shard) {
         match self {

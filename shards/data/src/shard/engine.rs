@@ -8,12 +8,12 @@ use std::cell::RefMut;
 use queen_coop as coop;
 use queen_ephemeral::{
     AckStatus, Claim, DepthScan, Engine, GroupDrain, InboxAddress, Millis, Policy, Pop, Popped as Outcome, PushError,
-    QueueRow, SharedPayloads, Sink, WaiterId,
+    QueueRow, Request, SharedPayloads, Sink, WaiterId,
     inbox::{self, GeneratedName},
 };
-use queen_ids::{GroupKey, QueueKey, TenantId};
+use queen_ids::{GroupKey, NoReplyReason, QueueKey, TenantId};
 use queen_runtime as rt;
-use queen_wire::peer::{DepthShare, QueueLimits, QueueShare};
+use queen_wire::peer::{DepthShare, Purpose, QueueLimits, QueueShare};
 
 use crate::shard::{
     Shard,
@@ -21,7 +21,7 @@ use crate::shard::{
     held_pushes::Pushed,
     outlet::OwnedReply,
     protocol::{AckResults, Answer, DepthAsk, Piece, PushAsk, ScanAsk, SharedPush},
-    waiters::WaiterPosition,
+    waiters::{WaitResult, WaiterPosition},
 };
 
 /// The memory that a push may need besides its messages: for a new queue, a partition and their names.
@@ -68,18 +68,47 @@ impl Shard {
     }
 
     /// The same for one large message, request or reply, which keeps its buffer.
-    pub(crate) fn push_large_here(
-        &self,
-        PushAsk { key, partition, bytes, reply_to, .. }: PushAsk,
-    ) -> Result<Pushed, ApiError> {
-        if inbox::is_inbox(&key.queue) {
-            let sink = &mut OwnedReply(&self.outlet, bytes);
-            self.push_reply_here(self.engine_now_ms(), key.tenant, &key.queue, std::iter::once(&[][..]), sink);
-            return Ok(Pushed::Now(1));
+    pub(crate) fn push_large_here(&self, mut push: PushAsk) -> Result<Pushed, ApiError> {
+        if inbox::is_inbox(&push.key.queue) {
+            return Ok(self.push_owned_reply(push));
         }
-        let payloads = SharedPayloads::of_one(bytes, reply_to.as_deref());
-        let payloads = payloads.ok_or_else(|| ApiError::push(PushError::MessageTooLarge, &key.queue))?;
-        self.push_shared_here(SharedPush { key, partition, payloads })
+        let payloads = SharedPayloads::of_one(std::mem::take(&mut push.bytes), push.request());
+        let payloads = payloads.ok_or_else(|| ApiError::push(PushError::MessageTooLarge, &push.key.queue))?;
+        self.push_shared_here(SharedPush { key: push.key, partition: push.partition, payloads })
+    }
+
+    /// Ends a call with the first message of a push, which may be a worker's error.
+    pub(crate) fn push_owned_reply(&self, PushAsk { key, mut bytes, ends, purpose, .. }: PushAsk) -> Pushed {
+        bytes.truncate(ends.first().copied().unwrap_or(0));
+        let result = match purpose {
+            Purpose::WorkerError => {
+                WaitResult::Refused(ApiError::of_worker(String::from_utf8(bytes).unwrap_or_else(|_| "null".into())))
+            }
+            Purpose::Failure(reason, _) => WaitResult::Refused(ApiError::no_reply(reason)),
+            _ => WaitResult::Replied(bytes),
+        };
+        let (payloads, sink) = (ends.iter().map(|_| &[][..]), &mut OwnedReply(&self.outlet, Some(result)));
+        self.push_reply_here(self.engine_now_ms(), key.tenant, &key.queue, payloads, sink);
+        Pushed::Now(ends.len() as u32)
+    }
+
+    /// Ends a call because the owner of its queue says so, unless its inbox is another's by now.
+    pub(crate) fn fail_call_here(&self, inbox: &QueueKey, call: u64, reason: NoReplyReason) {
+        let mut engine = self.engine.borrow_mut();
+        let open = engine.open_inbox_at(inbox.tenant, self.address_of_inbox(&inbox.queue));
+        let Some(open) = open.filter(|&open| engine.call_of(open) == call) else { return };
+        if reason == NoReplyReason::BrokerStopped {
+            engine.withdraw_request(self.engine_now_ms(), open);
+        }
+        let waiter = engine.close_inbox(open).expect("it is open");
+        drop(engine);
+        self.outlet.give(waiter, WaitResult::Refused(ApiError::no_reply(reason)));
+        self.timers.rearm(self);
+    }
+
+    /// Whether an inbox is open on this shard.
+    pub(crate) fn has_inbox(&self, tenant: TenantId, name: &str) -> bool {
+        self.engine.borrow().open_inbox_at(tenant, self.address_of_inbox(name)).is_some()
     }
 
     fn make_room_for<'p>(&self, tenant: TenantId, queue: &str, payloads: impl ExactSizeIterator<Item = &'p [u8]>) {
@@ -96,14 +125,19 @@ impl Shard {
         queue: &str,
         partition: &str,
         payload: &[u8],
-        reply_to: &str,
+        request: Request<'_>,
     ) -> Result<Pushed, ApiError> {
         let bytes = payload.len() as u64;
-        self.make_room(tenant, queue, bytes, bytes + reply_to.len() as u64 + MESSAGE_RECORD_BYTES + PUSH_RECORDS_BYTES);
+        self.make_room(
+            tenant,
+            queue,
+            bytes,
+            bytes + request.0.len() as u64 + MESSAGE_RECORD_BYTES + PUSH_RECORDS_BYTES,
+        );
         let push =
-            |()| self.engine_now().push_request(now_ms, tenant, queue, partition, payload, reply_to, &mut &self.outlet);
+            |()| self.engine_now().push_request(now_ms, tenant, queue, partition, payload, request, &mut &self.outlet);
         let pushed = self.held_pushes.check_order(tenant, queue).and_then(push);
-        let copy = || SharedPayloads::of_one(payload.to_vec(), Some(reply_to));
+        let copy = || SharedPayloads::of_one(payload.to_vec(), Some(request));
         self.pushed(pushed.map(|()| 1), tenant, queue, partition, copy)
     }
 
@@ -191,7 +225,9 @@ impl Shard {
                 self.timers.rearm(self);
             }
             WaiterPosition::Inbox(inbox) => {
+                self.engine.borrow_mut().withdraw_request(self.engine_now_ms(), inbox);
                 self.engine.borrow_mut().close_inbox(inbox);
+                self.timers.rearm(self);
             }
         }
     }

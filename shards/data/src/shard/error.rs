@@ -3,8 +3,9 @@
 use std::fmt;
 
 use queen_ephemeral::{ConfigureError, PopError, PushError};
+use queen_ids::NoReplyReason;
 use queen_model::request::Failure;
-use queen_wire::body::BodyError;
+use queen_wire::{body::BodyError, json::write::member};
 
 /// Makes [`Code`] and its table.
 macro_rules! codes {
@@ -150,8 +151,10 @@ codes! {
     TenantConnectionLimit 429 "tenant_connection_limit" Some(1);
     /// A bug in the broker: a handler skipped an access or admission check, so the request was refused.
     Internal 500 "internal_error" None;
-    /// No reply arrived in time, or the call was cancelled, or its reply was dropped for lack of memory.
+    /// A call has ended without a reply. `reason` says why.
     NoReply 504 "no_reply" None;
+    /// The worker has replied to a call with an error, which is in `workerError`.
+    WorkerError 422 "worker_error" None;
     /// The memory for ephemeral messages is used up, the store is unreachable, or the broker is starting or stopping.
     EphemeralUnavailable 503 "ephemeral_unavailable" Some(1);
     /// An operator has switched ephemeral queues off.
@@ -241,11 +244,15 @@ pub struct ApiError {
     pub message: String,
     /// Seconds for `Retry-After`, if a retry can help.
     retry_after_s: Option<u32>,
+    /// Why a call has got no reply.
+    pub(crate) reason: Option<NoReplyReason>,
+    /// The error of a call's worker as JSON, and any [headers](crate::http::ephemeral) behind it.
+    pub(crate) worker_error: Option<Box<str>>,
 }
 
 impl ApiError {
     pub(crate) fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), retry_after_s: code.retry_after_s() }
+        Self { code, message: message.into(), retry_after_s: code.retry_after_s(), reason: None, worker_error: None }
     }
 
     /// Sets after how many seconds a retry can help.
@@ -286,9 +293,56 @@ impl ApiError {
         Self::new(Code::RateLimited, message).with_retry_after_s(wait_ms.div_ceil(1000))
     }
 
-    pub(crate) fn no_reply() -> Self {
-        let message = "No reply arrived in time; the request may still be served, but its reply will be dropped";
-        Self::new(Code::NoReply, message)
+    pub(crate) fn no_reply(reason: NoReplyReason) -> Self {
+        let message = match reason {
+            NoReplyReason::Timeout => {
+                "No reply arrived in time; the request may still be served, but its reply will be dropped"
+            }
+            NoReplyReason::HandlerFailed => "The worker's handler has failed",
+            NoReplyReason::ReplyRefused => {
+                "The request was served, but its reply was too large or could not be encoded"
+            }
+            NoReplyReason::Dropped => {
+                "The request was dropped: its queue was full or reset, its TTL has passed, or its last attempt has failed"
+            }
+            NoReplyReason::TooLate => {
+                "The queue is overloaded, and the request would miss its deadline; it was not served"
+            }
+            NoReplyReason::NoWorker => "The queue has no worker; nothing was pushed",
+            NoReplyReason::BrokerStopped => {
+                "The broker has stopped before a reply arrived; the request may still be served"
+            }
+            NoReplyReason::Cancelled => {
+                "The call was cancelled; the request may still be served, but its reply will be dropped"
+            }
+        };
+        Self { reason: Some(reason), ..Self::new(Code::NoReply, message) }
+    }
+
+    pub(crate) fn of_worker(json: String) -> Self {
+        Self { worker_error: Some(json.into()), ..Self::new(Code::WorkerError, "The worker has replied with an error") }
+    }
+
+    /// Whether it is how a call has ended that was not refused.
+    pub(crate) fn ends_call(&self) -> bool {
+        matches!(self.code, Code::NoReply | Code::WorkerError)
+    }
+
+    /// The size of a worker's error in it.
+    pub(crate) fn worker_bytes(&self) -> usize {
+        self.worker_error.as_ref().map_or(0, |json| json.len())
+    }
+
+    /// Appends the members of its body.
+    pub(crate) fn append_members(&self, out: &mut Vec<u8>) {
+        member(out, "error").text(&self.message);
+        member(out, "code").plain(self.code.word());
+        if let Some(reason) = self.reason {
+            member(out, "reason").plain(reason.as_str());
+        }
+        if let Some(json) = &self.worker_error {
+            member(out, "workerError").json(json.as_bytes());
+        }
     }
 
     /// This refusal for a call that has lost its right while it waited. Unlike other refusals, it comes after the push.
@@ -358,6 +412,7 @@ impl ApiError {
     /// The engine refused a push.
     pub(crate) fn push(error: PushError, queue: &str) -> Self {
         let code = match error {
+            PushError::NoWorker => return Self::no_reply(NoReplyReason::NoWorker),
             PushError::QueueFull | PushError::PopsUnderWay => Code::QueueFull,
             PushError::MessageTooLarge => Code::PayloadTooLarge,
             PushError::NodeMemory => Code::EphemeralUnavailable,

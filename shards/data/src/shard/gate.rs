@@ -183,8 +183,8 @@ impl Admission {
 
     /// The same for a request, which may also be refused while it waits for its reply.
     pub(crate) fn sent_as_request(self, operation: Operation) -> Operation {
-        use Code::{EphemeralDisabled, EphemeralForwardFailed, FeatureGated, NoReply};
-        self.settled_by(operation, &[EphemeralForwardFailed, NoReply, EphemeralDisabled, FeatureGated])
+        use Code::{EphemeralDisabled, EphemeralForwardFailed, FeatureGated, NoReply, WorkerError};
+        self.settled_by(operation, &[EphemeralForwardFailed, NoReply, WorkerError, EphemeralDisabled, FeatureGated])
     }
 
     fn settled_by(self, operation: Operation, uncertain: &'static [Code]) -> Operation {

@@ -206,6 +206,8 @@ pub struct Node {
     store_faults: [AtomicU64; StoreFault::WORDS.len()],
     /// During a stop, the number of data shards that still have connections to serve.
     undrained_shards: AtomicUsize,
+    /// The shards that may have open calls. It falls only in a stop.
+    shards_with_calls: AtomicUsize,
     /// During a stop, the number of data shards that may still hand over partitions.
     remaining_shards: AtomicUsize,
     /// Data shards that may still return messages to the store, counted down at the end of a stop.
@@ -272,6 +274,7 @@ impl Node {
             spool: ArcSwap::default(),
             store_faults: Default::default(),
             undrained_shards: AtomicUsize::new(data_shards),
+            shards_with_calls: AtomicUsize::new(data_shards),
             remaining_shards: AtomicUsize::new(data_shards),
             open_shards: AtomicUsize::new(data_shards),
         })
@@ -397,6 +400,15 @@ impl Node {
     /// Records that a shard has served its last connection.
     pub(crate) fn shard_is_drained(&self) {
         self.undrained_shards.fetch_sub(1, Ordering::AcqRel);
+    }
+
+    pub(crate) fn shard_has_finished_calls(&self) {
+        self.shards_with_calls.fetch_sub(1, Ordering::AcqRel);
+    }
+
+    /// In a stop: whether a call may still wait for its reply.
+    pub(crate) fn has_last_calls(&self) -> bool {
+        self.shards_with_calls.load(Ordering::Acquire) > 0
     }
 
     /// Records that a shard has handed over what it could. Returns whether it is the last one.

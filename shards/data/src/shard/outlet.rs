@@ -8,6 +8,7 @@ use std::{cell::RefCell, sync::Arc};
 use queen_contracts::observation::{Latencies, TimeHistogram};
 use queen_ephemeral::{Claim, Delivery, Sink, WaiterId, WokenPops};
 use queen_fabric::port::Port;
+use queen_ids::NoReplyReason;
 use queen_runtime as rt;
 
 use crate::shard::{
@@ -144,14 +145,16 @@ impl Sink for &ResponseSink {
     fn reply(&mut self, waiter: WaiterId, reply: Option<&[u8]>) {
         let given = match reply {
             Some(payload) => WaitResult::Replied(payload.to_vec()),
-            None => WaitResult::Refused(self.release_error.borrow().clone().unwrap_or_else(ApiError::no_reply)),
+            None => WaitResult::Refused(
+                self.release_error.borrow().clone().unwrap_or_else(|| ApiError::no_reply(NoReplyReason::Timeout)),
+            ),
         };
         self.give(waiter, given);
     }
 }
 
-/// The sink for a large reply, which it has already and need not copy.
-pub(crate) struct OwnedReply<'a>(pub(crate) &'a ResponseSink, pub(crate) Vec<u8>);
+/// The sink for an error or a large reply, which it has already and need not copy.
+pub(crate) struct OwnedReply<'a>(pub(crate) &'a ResponseSink, pub(crate) Option<WaitResult>);
 
 impl Sink for OwnedReply<'_> {
     fn deliver(&mut self, waiter: WaiterId, delivery: Delivery<'_>) {
@@ -159,7 +162,7 @@ impl Sink for OwnedReply<'_> {
     }
 
     fn reply(&mut self, waiter: WaiterId, _: Option<&[u8]>) {
-        self.0.give(waiter, WaitResult::Replied(std::mem::take(&mut self.1)));
+        self.0.give(waiter, self.1.take().expect("an inbox takes one reply"));
     }
 }
 

@@ -110,8 +110,14 @@ impl Outcome {
             Self::Popped(messages, _) => messages.bytes().div_ceil(UNIT_BYTES),
             Self::Replied(payload) => payload.len().div_ceil(UNIT_BYTES),
             Self::Acked(results) => results.len() / 2,
-            Self::Pushed(_) | Self::Refused(_) => 1,
+            Self::Refused(error) => 1 + error.worker_bytes() / UNIT_BYTES,
+            Self::Pushed(_) => 1,
         }
+    }
+
+    /// Whether it is how a call has ended that was not refused.
+    pub(crate) fn ends_call(&self) -> bool {
+        matches!(self, Self::Replied(_)) || matches!(self, Self::Refused(error) if error.ends_call())
     }
 
     /// The messages and the claim on them, if this is the result of a pop.

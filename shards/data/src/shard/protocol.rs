@@ -8,10 +8,10 @@ use std::{num::NonZeroU32, sync::Arc};
 
 use bytes::Bytes;
 use queen_ephemeral::{
-    AckOutcome, AckStatus, Claim, Part, PartitionSnapshot, Pop, QueueOptions, WokenPops, inbox::is_inbox,
+    AckOutcome, AckStatus, Claim, Part, PartitionSnapshot, Pop, QueueOptions, Request, WokenPops, inbox::is_inbox,
 };
 use queen_fabric::{ShardId, port::Protocol};
-use queen_ids::{GroupKey, PartitionKey, QueueKey, TenantId};
+use queen_ids::{CallTerms, GroupKey, PartitionKey, QueueKey, TenantId};
 use queen_listener::{
     kafka::{GroupAsk, GroupResult},
     net::{stream::DetachedStream, tenant::ConnectionTenant},
@@ -20,7 +20,7 @@ use queen_listener::{
 use queen_rembus::router::{Grant, LinkId, Output};
 use queen_wire::{
     body::Options,
-    peer::{Declaration, DepthShare, QueueShare},
+    peer::{Declaration, DepthShare, Purpose, QueueShare},
 };
 
 use crate::shard::{
@@ -283,6 +283,8 @@ pub struct PushAsk {
     /// the queue whose requests the sender may answer, unless it may answer all. A push to a queue with this and without a
     /// message asks whether such a request is undelivered, and is answered with 1 or 0.
     pub reply_to: Option<String>,
+    /// What it is for.
+    pub purpose: Purpose,
 }
 
 /// A push whose payloads the engine can take without a copy.
@@ -295,8 +297,12 @@ pub struct SharedPush {
 
 impl From<SharedPush> for PushAsk {
     fn from(SharedPush { key, partition, payloads }: SharedPush) -> Self {
-        let reply_to = payloads.inboxes().next().flatten().map(str::to_owned);
-        Self { reply_to, ..Self::copy(key, partition, payloads.payloads()) }
+        let (inbox, terms) = payloads.requests().next().flatten().unzip();
+        Self {
+            reply_to: inbox.map(str::to_owned),
+            purpose: terms.map_or(Purpose::Plain, Purpose::Call),
+            ..Self::copy(key, partition, payloads.payloads())
+        }
     }
 }
 
@@ -304,7 +310,18 @@ impl PushAsk {
     /// Whether it is a request or a reply. These come in large batches. A question about a request is neither: replies wait
     /// for its answer, so it must not wait behind them.
     pub(crate) fn is_of_call(&self) -> bool {
-        is_inbox(&self.key.queue) || self.reply_to.is_some() && !self.ends.is_empty()
+        is_inbox(&self.key.queue) || self.reply_to.is_some() && !self.ends.is_empty() || self.purpose != Purpose::Plain
+    }
+
+    /// One without messages.
+    pub(crate) fn empty(key: QueueKey, partition: String) -> Self {
+        Self { key, partition, bytes: Vec::new(), ends: Vec::new(), reply_to: None, purpose: Purpose::Plain }
+    }
+
+    /// What makes it a call. An older node does not say how long its caller waits.
+    pub(crate) fn request(&self) -> Option<Request<'_>> {
+        let unknown = CallTerms { wait_ms: queen_wire::target::TIMEOUT_DEFAULT_MS as u32, ..CallTerms::default() };
+        Some((self.reply_to.as_deref()?, if let Purpose::Call(terms) = self.purpose { terms } else { unknown }))
     }
 
     /// Copies payloads, and spends as it does.
@@ -315,7 +332,7 @@ impl PushAsk {
             bytes.len()
         };
         let ends = payloads.map(append).collect();
-        Self { key, partition, bytes, ends, reply_to: None }
+        Self { bytes, ends, ..Self::empty(key, partition) }
     }
 
     /// The payloads in order.
@@ -352,6 +369,10 @@ pub struct RequestAsk {
     pub wait_ms: u64,
     /// A hash of the requester's user name, or 0.
     pub requester: u64,
+    /// Whether the wait is a deadline.
+    pub has_deadline: bool,
+    /// Whether it is refused if its queue has no worker.
+    pub fails_fast: bool,
 }
 
 /// One pop.

@@ -18,6 +18,7 @@ const MESSAGE_OVERHEAD_BYTES: usize = 96;
 const FRAME_BYTES: usize = 1024;
 
 const REPLY_TO: &[u8] = b",\"replyTo\":";
+const DEADLINE: &[u8] = b",\"deadlineMs\":";
 
 /// Messages for a client, and their charge to the node's budget for unsent responses.
 #[derive(Debug, Default)]
@@ -70,7 +71,7 @@ impl Messages {
 
 /// About the size of its messages as JSON.
 pub(super) fn encoded_bytes(delivery: &Delivery<'_>) -> usize {
-    delivery.bytes(|partition| MESSAGE_OVERHEAD_BYTES + 2 * partition.len(), REPLY_TO.len())
+    delivery.bytes(|partition| MESSAGE_OVERHEAD_BYTES + 2 * partition.len(), REPLY_TO.len() + DEADLINE.len() + 8)
 }
 
 /// Appends messages as JSON objects with commas between them. Payloads are copied as they were pushed. `quoted` is scratch
@@ -111,6 +112,10 @@ pub(super) fn encode<'m>(
         if let Some(inbox) = message.reply_to {
             out.extend_from_slice(REPLY_TO);
             append_string(out, inbox);
+        }
+        if let Some(left_ms) = message.deadline_ms {
+            out.extend_from_slice(DEADLINE);
+            append_u64(out, left_ms);
         }
         out.push(b'}');
     }

@@ -26,19 +26,32 @@ pub(crate) struct Timers {
     armed_ms: Cell<Millis>,
     /// Wakes the engine's task before that time.
     earlier: rt::Notify,
+    /// Wakes the task that sends the engine's notices.
+    notices: rt::Notify,
 }
 
 impl Timers {
     pub(crate) fn new() -> Self {
-        Self { armed_ms: Cell::new(Millis::MAX), earlier: rt::Notify::default() }
+        Self { armed_ms: Cell::new(Millis::MAX), earlier: rt::Notify::default(), notices: rt::Notify::default() }
     }
 
     /// Wakes the engine's task if the engine's deadline is earlier than before. Call it after every engine call.
     pub(crate) fn rearm(&self, shard: &Shard) {
-        let next = shard.engine.borrow().next_deadline_ms();
-        if next.is_some_and(|at| at < self.armed_ms.get()) {
+        let engine = shard.engine.borrow();
+        if engine.next_deadline_ms().is_some_and(|at| at < self.armed_ms.get()) {
             self.earlier.notify();
         }
+        self.wake_for_notices(&engine);
+    }
+
+    fn wake_for_notices(&self, engine: &queen_ephemeral::Engine) {
+        if engine.has_notices() {
+            self.notices.notify();
+        }
+    }
+
+    pub(crate) async fn until_notices(&self) {
+        self.notices.wait().await;
     }
 
     /// Makes the engine's task compute its wait again, because the engine's clock was stopped or continues.
@@ -53,6 +66,7 @@ pub(crate) async fn run_engine(shard: Rc<Shard>) {
     loop {
         let now_ms = shard.engine_now_ms();
         let more = shard.engine.borrow_mut().advance(now_ms, rt::budget_units(), &mut &shard.outlet);
+        shard.timers.wake_for_notices(&shard.engine.borrow());
         if more {
             queen_coop::spend(rt::budget_units());
             rt::yield_if_spent().await;

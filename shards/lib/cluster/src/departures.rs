@@ -9,7 +9,7 @@
 //! answered, the partition is neither sent to another node nor put back. The wait ends when the node has not been a
 //! member for [`ADOPTER_TIMEOUT_MS`], or for [`ADOPTER_TIMEOUT_LEAVING_MS`] if this node is leaving. It also ends if
 //! the node returns as another incarnation, which does not know whether it did. Then the partition goes to its current
-//! owner: duplicates are better than losses.
+//! owner: duplicates are better than losses. Only calls with a deadline are dropped.
 
 use std::{mem, sync::Arc};
 
@@ -127,6 +127,8 @@ pub struct Piece {
     pub key: PartitionKey,
     /// Its bytes.
     pub bytes: Vec<u8>,
+    /// How many of them, at their end, are terms of calls. An older node must not see those.
+    pub terms_bytes: usize,
 }
 
 /// What to do next.
@@ -456,6 +458,7 @@ impl Transfer {
         };
         let whom = is_over.then(|| Arc::clone(id))?;
         self.adopter = None;
+        self.snapshot.set_in_doubt();
         Some(whom)
     }
 
@@ -485,6 +488,8 @@ impl Transfer {
         attempt.sent += 1;
         let bytes = attempt.sent_bytes() - start;
         let bytes = attempt.encoder.next_piece(&self.snapshot, bytes);
+        let terms_from = attempt.bytes - parcel::terms_bytes(&self.snapshot);
+        let terms_bytes = attempt.sent_bytes().saturating_sub(terms_from).min(bytes.len());
         let is_last = attempt.sent == attempt.pieces();
         if is_last && self.adopter.is_none() {
             self.adopter = Some(PossibleAdopter { member: attempt.to.clone(), absent_since_ms: None });
@@ -496,6 +501,7 @@ impl Transfer {
             to: Arc::clone(&attempt.to.id),
             key: PartitionKey { tenant: snapshot.tenant(), queue, partition },
             bytes,
+            terms_bytes,
         }
     }
 

@@ -3,14 +3,15 @@
 //! ```text
 //! tenant 16 | queue | partition | messages u32 | each: age_ms u64, payload, reply_to
 //!           | groups u32 | each: name, fresh_from u32, returned u32, each: message u32, attempts u32
+//!           | for each message with a reply_to: its terms, 13 bytes
 //! ```
 //!
 //! Numbers are big-endian. The length of a text or payload precedes it as u32. A missing `reply_to` is encoded as an
-//! empty one.
+//! empty one. Older nodes know no terms: they send none, and [get none](crate::Piece::terms_bytes).
 
 use queen_coop as coop;
 use queen_ephemeral::{GroupPosition, MalformedSnapshot, PartitionSnapshot, Redelivery, SnapshotBuilder};
-use queen_ids::TenantId;
+use queen_ids::{CallTerms, TenantId};
 
 /// Why bytes cannot be decoded as a partition snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -35,13 +36,19 @@ pub fn encoded_bytes(snapshot: &PartitionSnapshot) -> usize {
     let head = 16 + 4 + snapshot.queue().len() + 4 + snapshot.partition().len() + 4;
     let contents = (snapshot.payload_bytes() + snapshot.inbox_bytes()) as usize;
     let groups = snapshot.groups().iter().map(|group| 4 + group.name.len() + 4 + 4 + 8 * group.returned.len());
-    head + snapshot.messages().len() * MESSAGE_BYTES_MIN + contents + 4 + groups.sum::<usize>()
+    head + snapshot.messages().len() * MESSAGE_BYTES_MIN + contents + 4 + groups.sum::<usize>() + terms_bytes(snapshot)
+}
+
+/// How much of that is the terms at its end.
+#[must_use]
+pub fn terms_bytes(snapshot: &PartitionSnapshot) -> usize {
+    snapshot.requests() as usize * CallTerms::BYTES
 }
 
 /// Encodes a snapshot piece by piece.
 #[derive(Debug, Default)]
 pub struct Encoder {
-    /// The part that is next, of the head, each message, the number of groups, and each group.
+    /// The part that is next, of the head, each message, the number of groups, each group, and the terms of each message.
     part: usize,
     /// How much of it is in earlier pieces.
     done_bytes: usize,
@@ -85,6 +92,9 @@ impl Window {
             self.put_bytes(message.reply_to.unwrap_or_default().as_bytes());
         } else if part == messages + 1 {
             self.put_count(snapshot.groups().len());
+        } else if let Some(at) = part.checked_sub(messages + 2 + snapshot.groups().len()) {
+            let message = snapshot.message(at);
+            message.reply_to.inspect(|_| self.put(&message.terms.to_bytes()));
         } else {
             let group = &snapshot.groups()[part - messages - 2];
             self.put_bytes(group.name.as_bytes());
@@ -139,6 +149,7 @@ pub fn decode(pieces: Vec<Vec<u8>>) -> Result<PartitionSnapshot, SnapshotError> 
         }
         builder.group(GroupPosition { name, fresh_from, returned });
     }
+    builder.set_terms(|| reader.take(CallTerms::BYTES).ok()?.first_chunk().copied().map(CallTerms::from_bytes));
     if !reader.0.is_empty() {
         return Err(SnapshotError::Bytes);
     }

@@ -1,7 +1,7 @@
 //! Deliveries to pops: messages that are read in place, and the claim on them.
 
 use crate::partition::PushTime;
-use crate::payload::{Chunks, SharedPayloads, Span};
+use crate::payload::{Chunks, Request, SharedPayloads, Span};
 use crate::queue::{Contents, Partition};
 use crate::sequence;
 use crate::types::WaiterId;
@@ -64,7 +64,7 @@ impl<'a> Delivery<'a> {
                 name = Partition::name(contents.partition(cached));
             }
             let chunks = *chunks.get_or_insert(&contents.chunks);
-            entry.message(name, chunks.get(entry.span), chunks.reply_to(entry.span), now_us)
+            entry.message(name, chunks.get(entry.span), chunks.request(entry.span), now_us)
         })
     }
 
@@ -73,7 +73,7 @@ impl<'a> Delivery<'a> {
     pub fn bytes(&self, each: impl Fn(&str) -> usize, each_inbox: usize) -> usize {
         let Some(contents) = self.contents else { return 0 };
         let of_entry = |&DeliveryEntry { span, .. }: &DeliveryEntry| {
-            span.payload_bytes() as usize + contents.chunks.reply_to(span).map_or(0, |inbox| each_inbox + inbox.len())
+            span.payload_bytes() as usize + contents.chunks.inbox_bytes(span).map_or(0, |bytes| each_inbox + bytes)
         };
         let of_run = |run: &[DeliveryEntry]| {
             run.iter().map(of_entry).sum::<usize>() + run.len() * each(contents.partition(run[0].partition).name())
@@ -118,9 +118,9 @@ pub struct DetachedDelivery {
 impl DetachedDelivery {
     /// What [`Delivery::messages`] gave.
     pub fn messages(&self) -> impl Iterator<Item = Message<'_>> {
-        let contents = self.payloads.payloads().zip(self.payloads.inboxes());
-        self.entries.iter().zip(contents).map(|(entry, (payload, reply_to))| {
-            entry.message(&self.partitions[entry.partition as usize], payload, reply_to, self.now_us)
+        let contents = self.payloads.payloads().zip(self.payloads.requests());
+        self.entries.iter().zip(contents).map(|(entry, (payload, request))| {
+            entry.message(&self.partitions[entry.partition as usize], payload, request, self.now_us)
         })
     }
 }
@@ -146,6 +146,8 @@ pub struct Message<'a> {
     pub payload: &'a [u8],
     /// The inbox that the reply goes to, if the message is a request.
     pub reply_to: Option<&'a str>,
+    /// The time that is left, if it is a request with a deadline.
+    pub deadline_ms: Option<u64>,
 }
 
 /// One message of a delivery.
@@ -170,11 +172,14 @@ impl DeliveryEntry {
         &self,
         partition: &'a str,
         payload: &'a [u8],
-        reply_to: Option<&'a str>,
+        request: Option<Request<'a>>,
         now_us: u64,
     ) -> Message<'a> {
         let (sequence, waited_us) = (sequence::to_id(self.sequence), self.pushed_at.age_us(now_us));
-        Message { partition, sequence, attempts: self.attempts, waited_us, payload, reply_to }
+        let (reply_to, terms) = request.unzip();
+        let deadline_ms =
+            terms.filter(|it| it.has_deadline).map(|it| u64::from(it.wait_ms).saturating_sub(waited_us / 1000));
+        Message { partition, sequence, attempts: self.attempts, waited_us, payload, reply_to, deadline_ms }
     }
 }
 
@@ -183,6 +188,14 @@ impl DeliveryEntry {
 /// in memory until the queue is reset or deleted.
 #[must_use = "pass the claim to `settle` or `requeue`"]
 pub struct Claim(pub(crate) Box<ClaimData>);
+
+impl Claim {
+    /// Notes that the answer may have been written after all. Then a requeue drops the calls with a deadline that autoAck has
+    /// consumed, so that they do not run twice.
+    pub fn set_in_doubt(&mut self) {
+        self.0.is_in_doubt = true;
+    }
+}
 
 impl std::fmt::Debug for Claim {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -198,6 +211,7 @@ pub(crate) struct ClaimData {
     pub(crate) group_uid: u32,
     pub(crate) group: u16,
     pub(crate) leased: bool,
+    pub(crate) is_in_doubt: bool,
     pub(crate) runs: Vec<Run>,
 }
 
@@ -208,4 +222,10 @@ pub(crate) struct Run {
     pub(crate) last: u64,
     pub(crate) partition: u32,
     pub(crate) attempts: u32,
+}
+
+impl Run {
+    pub(crate) const fn of_one(sequence: u64, partition: u32, attempts: u32) -> Self {
+        Self { first: sequence, last: sequence, partition, attempts }
+    }
 }

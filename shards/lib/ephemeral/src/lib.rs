@@ -59,14 +59,14 @@ mod wheel;
 pub use delivery::{Claim, Delivery, DetachedDelivery, Message, Sink};
 pub use engine::{
     BacklogScan, CountedQueue, DepthScan, DetachedPartition, Engine, GROUP_BYTES, INBOX_BYTES, LEASE_BYTES,
-    MESSAGE_BYTES, MeterScan, PARKED_BYTES, PARTITION_BYTES, PartitionRow, PutInError, PutInLimits, QUEUE_BYTES,
-    ScanPosition, UnparkedPop, Waiting,
+    MESSAGE_BYTES, MeterScan, Notice, NoticeKind, PARKED_BYTES, PARTITION_BYTES, PartitionRow, PutInError, PutInLimits,
+    QUEUE_BYTES, ScanPosition, UnparkedPop, Waiting,
 };
 pub use id::MessageId;
 pub use inbox::InboxId;
 pub use parcel::{GroupPosition, MalformedSnapshot, PartitionSnapshot, Redelivery, SnapshotBuilder, SnapshotMessage};
 pub use part::{Part, WokenPops};
-pub use payload::{SharedPayloads, reply_to_bytes};
+pub use payload::{Request, SharedPayloads, reply_to_bytes};
 pub use queue::GroupDrain;
 pub use types::{
     AckOutcome, AckStatus, ConfigureError, Deleted, Depth, Drops, EngineConfig, GroupDepth, InboxAddress, InboxInUse,

@@ -5,7 +5,7 @@
 //! network. It takes any input, but builds only snapshots that an engine can adopt. The engines share the payloads'
 //! chunks with it, so each copies at most 64 KiB. The list of messages moves in and out, and is changed in place.
 
-use queen_ids::TenantId;
+use queen_ids::{CallTerms, TenantId};
 
 use crate::Millis;
 use crate::engine::{GROUP_BYTES, MESSAGE_BYTES, PARTITION_BYTES, QUEUE_BYTES};
@@ -24,6 +24,7 @@ pub struct PartitionSnapshot {
     partition: Box<str>,
     messages: SnapshotMessages,
     groups: Vec<GroupPosition>,
+    is_in_doubt: bool,
 }
 
 /// The messages of a snapshot.
@@ -81,6 +82,8 @@ pub struct SnapshotMessage<'a> {
     pub payload: &'a [u8],
     /// The inbox that the reply goes to, if the message is a request.
     pub reply_to: Option<&'a str>,
+    /// The terms of that request.
+    pub terms: CallTerms,
 }
 
 /// A consumer group's position. The group has consumed every message before `fresh_from`, except those in `returned`.
@@ -128,11 +131,23 @@ impl PartitionSnapshot {
     pub fn message(&self, at: usize) -> SnapshotMessage<'_> {
         let SnapshotMessages { slots, chunks, now_ms, .. } = &self.messages;
         let Slot { pushed_at, span, .. } = slots[at];
-        SnapshotMessage {
-            age_ms: pushed_at.age_ms(*now_ms),
-            payload: chunks.get(span),
-            reply_to: chunks.reply_to(span),
-        }
+        let (reply_to, terms) = chunks.request(span).unzip();
+        let terms = self.terms_in_force(terms.unwrap_or_default());
+        SnapshotMessage { age_ms: pushed_at.age_ms(*now_ms), payload: chunks.get(span), reply_to, terms }
+    }
+
+    /// Notes that an engine may have adopted it already. That ends its calls with a deadline, so that they do not run twice.
+    pub const fn set_in_doubt(&mut self) {
+        self.is_in_doubt = true;
+    }
+
+    pub(crate) fn terms_in_force(&self, terms: CallTerms) -> CallTerms {
+        CallTerms { wait_ms: if self.is_in_doubt && terms.has_deadline { 0 } else { terms.wait_ms }, ..terms }
+    }
+
+    /// How many of its messages are requests.
+    pub const fn requests(&self) -> u64 {
+        self.messages.sizes.inboxes
     }
 
     /// Leaves it without messages.
@@ -252,7 +267,7 @@ impl SnapshotBuilder {
     /// An empty snapshot of a partition.
     pub fn new(tenant: TenantId, queue: &str, partition: &str) -> Self {
         let (queue, partition, messages) = (queue.into(), partition.into(), SnapshotMessages::none());
-        let snapshot = PartitionSnapshot { tenant, queue, partition, messages, groups: Vec::new() };
+        let snapshot = PartitionSnapshot { tenant, queue, partition, messages, groups: Vec::new(), is_in_doubt: false };
         Self { snapshot, is_too_large: false }
     }
 
@@ -262,10 +277,20 @@ impl SnapshotBuilder {
             payload.len() as u64 > PAYLOAD_MAX_BYTES || reply_to.map_or(0, str::len) > usize::from(u16::MAX);
         if !self.is_too_large {
             let SnapshotMessages { slots, chunks, now_ms, sizes } = &mut self.snapshot.messages;
-            let (span, pushed_at) = (chunks.push(payload, reply_to), PushTime::ago(*now_ms, age_ms));
+            let request = reply_to.map(|inbox| (inbox, CallTerms::default()));
+            let (span, pushed_at) = (chunks.push(payload, request), PushTime::ago(*now_ms, age_ms));
             slots.reserve(1);
             slots.push_back(Slot { sequence: 0, pushed_at, span, consumed: 0, pins: 0 });
             sizes.add(span.payload_bytes(), reply_to);
+        }
+    }
+
+    /// Gives the requests so far their terms, in order, for as long as `next` has some.
+    pub fn set_terms(&mut self, mut next: impl FnMut() -> Option<CallTerms>) {
+        let SnapshotMessages { slots, chunks, .. } = &mut self.snapshot.messages;
+        for slot in slots.iter().filter(|slot| slot.is_call()) {
+            let Some(terms) = next() else { return };
+            chunks.set_terms(slot.span, terms);
         }
     }
 

@@ -17,6 +17,8 @@ use crate::types::{Limits, Policy};
 struct SharedSize {
     messages: AtomicU64,
     bytes: AtomicU64,
+    /// Until then, the caller of a call that any part has delivered waits.
+    busy_until_ms: AtomicU64,
     parts: u64,
     woken: WokenPops,
 }
@@ -43,6 +45,7 @@ impl Part {
         let size = SharedSize {
             messages: AtomicU64::new(0),
             bytes: AtomicU64::new(0),
+            busy_until_ms: AtomicU64::new(0),
             parts: parts as u64,
             woken: WokenPops::default(),
         };
@@ -72,6 +75,14 @@ impl Part {
         let are_woken = Arc::strong_count(&self.woken_pops(policy).0) > 1;
         fence(Acquire);
         are_woken || policy == Policy::Reject && self.messages() < own_messages + self.others.0
+    }
+
+    pub(crate) fn busy_until_ms(&self) -> u64 {
+        self.size.busy_until_ms.load(Relaxed)
+    }
+
+    pub(crate) fn note_busy_until(&self, until_ms: u64) {
+        self.size.busy_until_ms.fetch_max(until_ms, Relaxed);
     }
 
     pub(crate) fn add(&self, messages: u64, bytes: u64) {

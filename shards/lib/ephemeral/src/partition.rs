@@ -11,16 +11,18 @@
 //! A group's cursor has a sequence `next`, the messages that were returned to the group ([`Cursor::returned`]), and its
 //! leases. The group has consumed all other messages below `next`.
 //!
-//! Messages from `max(next, floor)` on are *fresh* for the group: they were never delivered to it, and all of them are
-//! counted. Three rules ensure this. Drops take the oldest messages first. A message that every group has consumed was
-//! consumed by this one, too. And a group that is created while there are spent slots gets its cursor at once
-//! ([`Partition::init_cursor`]).
+//! Messages from `max(next, floor)` on are *fresh* for the group: they were never delivered to it, and none of them is
+//! spent. A message that every group has consumed was consumed by this one, too. And a group that is created while there are
+//! spent slots gets its cursor at once ([`Partition::init_cursor`]). Only a call with a deadline leaves a dead slot among them,
+//! because other drops take the oldest messages first.
 //!
 //! Messages that are adopted from another engine may go in front of the messages that are here already, below the
 //! `next` of some groups. For these groups they become returned messages ([`Partition::import_position`]). Only then
 //! can a message reach its TTL before one in front of it does. Its dead slot is then removed at once.
 
 use std::collections::BTreeMap;
+
+use queen_ids::CallTerms;
 
 use crate::Millis;
 use crate::paged::Paged;
@@ -69,6 +71,11 @@ impl PushTime {
         Millis::try_from(self.ms().saturating_add_unsigned(ms)).unwrap_or(0)
     }
 
+    /// When the caller of a message with these terms stops waiting.
+    pub(crate) fn end_of(self, terms: CallTerms) -> Millis {
+        self.plus(terms.wait_ms.into())
+    }
+
     /// The millisecond of the push.
     fn ms(self) -> i64 {
         self.0.div_euclid(1000)
@@ -90,6 +97,11 @@ pub(crate) struct Slot {
 impl Slot {
     pub(crate) const fn is_dead(&self) -> bool {
         self.span.chunk == NONE
+    }
+
+    /// Whether it is a live call.
+    pub(crate) const fn is_call(&self) -> bool {
+        self.span.is_call() && !self.is_dead()
     }
 
     /// Whether every one of `groups` groups has consumed it.
@@ -254,13 +266,34 @@ impl Partition {
     /// The index of the first message that was never delivered to the group.
     pub(crate) fn fresh_from(&self, group: u16) -> usize {
         let next = self.cursor(group).map_or(0, |cursor| cursor.next);
-        self.lower_bound(next.max(self.floor))
+        self.first_live(next)
     }
 
-    /// The number of messages that are available to the group.
+    #[inline]
+    fn first_live(&self, sequence: u64) -> usize {
+        let from = self.lower_bound(sequence.max(self.floor));
+        if self.dead == 0 { from } else { from + self.ring.iter_from(from).take_while(|slot| slot.is_dead()).count() }
+    }
+
+    /// Moves the cursors past the dead slots before their fresh messages, so that these are passed only once.
+    pub(crate) fn skip_dead(&mut self) {
+        for index in 0..self.cursors.len() {
+            let next = self.cursors[index].next;
+            let passed = self.first_live(next).checked_sub(1).map(|at| &self.ring[at]).filter(|slot| slot.is_dead());
+            self.cursors[index].next = passed.map_or(next, |slot| next.max(slot.sequence + 1));
+        }
+    }
+
+    /// Whether no group has had a live message.
+    pub(crate) fn is_undelivered(&self, slot: &Slot) -> bool {
+        let lacks = |cursor: &Cursor| slot.sequence >= cursor.next || cursor.returned.get(&slot.sequence) == Some(&0);
+        slot.pins == 0 && self.cursors.iter().all(lacks)
+    }
+
+    /// The number of messages that are available to the group. While some are, it may include calls that have ended.
     pub(crate) fn available(&self, group: u16) -> u64 {
-        let returned = self.cursor(group).map_or(0, |cursor| cursor.returned.len());
-        (returned + self.ring.len() - self.fresh_from(group)) as u64
+        let (returned, leased) = self.cursor(group).map_or((0, 0), |cursor| (cursor.returned.len(), cursor.leased));
+        ((returned + self.ring.len() - self.fresh_from(group)) as u64).min(self.depth - u64::from(leased))
     }
 
     /// The sequence of the first message that is available to the group.

@@ -12,6 +12,7 @@
 use std::sync::Arc;
 
 use queen_coop as coop;
+use queen_ids::CallTerms;
 
 use crate::slab::NONE;
 
@@ -22,10 +23,13 @@ const SLACK_BYTES: u64 = 128 * 1024;
 
 /// The longest payload. The top bit of a span's length is a flag.
 pub(crate) const PAYLOAD_MAX_BYTES: u64 = HAS_REPLY_TO as u64 - 1;
-/// Flag in the length of a span: the name of an inbox follows the payload.
+/// Flag in the length of a span: a [`Request`] follows the payload, with its terms first.
 const HAS_REPLY_TO: u32 = 1 << 31;
-/// The length field in front of that name.
+/// The length field in front of the name of its inbox.
 const NAME_LENGTH_BYTES: usize = size_of::<u16>();
+
+/// What makes a message a call: the name of the inbox for its reply, and its terms.
+pub type Request<'a> = (&'a str, CallTerms);
 
 /// The location of a payload.
 #[derive(Copy, Clone, Debug)]
@@ -54,28 +58,44 @@ impl Span {
         &chunk[self.offset as usize..self.end()]
     }
 
+    pub(crate) const fn is_call(self) -> bool {
+        self.len & HAS_REPLY_TO != 0
+    }
+
+    /// The terms of its call, and the bytes of the inbox's name.
     #[inline(always)]
-    fn reply_to_in<'c>(self, chunk: impl FnOnce() -> &'c [u8]) -> Option<&'c str> {
-        if self.len & HAS_REPLY_TO == 0 {
+    fn call_in<'c>(self, chunk: impl FnOnce() -> &'c [u8]) -> Option<(CallTerms, &'c [u8])> {
+        if !self.is_call() {
             return None;
         }
-        let (length, name) = chunk()[self.end()..].split_first_chunk().expect("a name has a length in front");
-        let name = &name[..usize::from(u16::from_ne_bytes(*length))];
-        Some(std::str::from_utf8(name).expect("a name is text"))
+        let (terms, rest) = chunk()[self.end()..].split_first_chunk().expect("a call has terms");
+        let (length, name) = rest.split_first_chunk().expect("a name has a length in front");
+        Some((CallTerms::from_bytes(*terms), &name[..usize::from(u16::from_ne_bytes(*length))]))
+    }
+
+    #[inline(always)]
+    fn request_in<'c>(self, chunk: impl FnOnce() -> &'c [u8]) -> Option<Request<'c>> {
+        self.call_in(chunk).map(|(terms, name)| (std::str::from_utf8(name).expect("a name is text"), terms))
     }
 }
 
-/// Bytes that the name of a message's inbox takes in the queue's memory.
+/// Bytes that a call with this inbox takes in the queue's memory, beside its payload.
 #[inline]
 #[must_use]
 pub fn reply_to_bytes(reply_to: Option<&str>) -> usize {
-    reply_to.map_or(0, |name| NAME_LENGTH_BYTES + name.len())
+    reply_to.map_or(0, |name| CallTerms::BYTES + NAME_LENGTH_BYTES + name.len())
 }
 
-/// Appends that name behind a payload, and returns the flag for its span.
 #[inline]
-fn append_name(data: &mut Vec<u8>, reply_to: Option<&str>) -> u32 {
-    let Some(name) = reply_to else { return 0 };
+fn request_bytes(request: Option<Request<'_>>) -> usize {
+    reply_to_bytes(request.map(|(inbox, _)| inbox))
+}
+
+/// Appends them behind a payload, and returns the flag for its span.
+#[inline]
+fn append_request(data: &mut Vec<u8>, request: Option<Request<'_>>) -> u32 {
+    let Some((name, terms)) = request else { return 0 };
+    data.extend_from_slice(&terms.to_bytes());
     data.extend_from_slice(&u16::try_from(name.len()).expect("a name is at most 512 bytes").to_ne_bytes());
     data.extend_from_slice(name.as_bytes());
     HAS_REPLY_TO
@@ -87,8 +107,8 @@ pub(crate) struct SharedChunks(Vec<Arc<Vec<u8>>>);
 
 impl SharedChunks {
     /// Appends a copy of a payload, and spends as it does.
-    pub(crate) fn push(&mut self, payload: &[u8], reply_to: Option<&str>) -> Span {
-        let (chunks, bytes) = (&mut self.0, payload.len() + reply_to_bytes(reply_to));
+    pub(crate) fn push(&mut self, payload: &[u8], request: Option<Request<'_>>) -> Span {
+        let (chunks, bytes) = (&mut self.0, payload.len() + request_bytes(request));
         if chunks.last().is_none_or(|last| last.capacity() - last.len() < bytes) {
             let doubled = chunks.last().map_or(0, |last| 2 * last.capacity());
             chunks.push(Arc::new(Vec::with_capacity(doubled.min(CHUNK_MAX_BYTES).max(bytes))));
@@ -97,7 +117,7 @@ impl SharedChunks {
         let data = Arc::make_mut(&mut chunks[chunk]);
         let offset = data.len() as u32;
         coop::append(data, payload);
-        Span { chunk: chunk as u32, offset, len: payload.len() as u32 | append_name(data, reply_to) }
+        Span { chunk: chunk as u32, offset, len: payload.len() as u32 | append_request(data, request) }
     }
 
     #[inline]
@@ -106,8 +126,14 @@ impl SharedChunks {
     }
 
     #[inline]
-    pub(crate) fn reply_to(&self, span: Span) -> Option<&str> {
-        span.reply_to_in(|| &self.0[span.chunk as usize])
+    pub(crate) fn request(&self, span: Span) -> Option<Request<'_>> {
+        span.request_in(|| &self.0[span.chunk as usize])
+    }
+
+    /// Replaces the terms of a call that was [pushed](Self::push).
+    pub(crate) fn set_terms(&mut self, span: Span, terms: CallTerms) {
+        Arc::make_mut(&mut self.0[span.chunk as usize])[span.end()..][..CallTerms::BYTES]
+            .copy_from_slice(&terms.to_bytes());
     }
 }
 
@@ -165,11 +191,11 @@ impl SharedPayloads {
         Some(shared)
     }
 
-    /// One payload without a copy, with the inbox of its reply. `None` if it is too long for any queue.
-    pub fn of_one(mut data: Vec<u8>, reply_to: Option<&str>) -> Option<Self> {
+    /// One payload without a copy, as a call or not. `None` if it is too long for any queue.
+    pub fn of_one(mut data: Vec<u8>, request: Option<Request<'_>>) -> Option<Self> {
         let len = (data.len() as u64 <= PAYLOAD_MAX_BYTES).then_some(data.len() as u32)?;
-        data.reserve_exact(reply_to_bytes(reply_to));
-        let span = Span { chunk: 0, offset: 0, len: len | append_name(&mut data, reply_to) };
+        data.reserve_exact(request_bytes(request));
+        let span = Span { chunk: 0, offset: 0, len: len | append_request(&mut data, request) };
         Some(Self { chunks: SharedChunks(vec![Arc::new(data)]), spans: vec![span] })
     }
 
@@ -178,9 +204,9 @@ impl SharedPayloads {
         self.spans.iter().map(|span| self.chunks.get(*span))
     }
 
-    /// The inbox of each payload's reply.
-    pub fn inboxes(&self) -> impl Iterator<Item = Option<&str>> {
-        self.spans.iter().map(|span| self.chunks.reply_to(*span))
+    /// For each payload, whether it is a call.
+    pub fn requests(&self) -> impl Iterator<Item = Option<Request<'_>>> {
+        self.spans.iter().map(|span| self.chunks.request(*span))
     }
 }
 
@@ -227,9 +253,9 @@ impl Chunks {
         }
     }
 
-    /// Copies a payload in, and the name of the inbox that its reply goes to.
-    pub(crate) fn insert(&mut self, payload: &[u8], reply_to: Option<&str>) -> Span {
-        let bytes = payload.len() + reply_to_bytes(reply_to);
+    /// Copies a payload in, and what makes it a call.
+    pub(crate) fn insert(&mut self, payload: &[u8], request: Option<Request<'_>>) -> Span {
+        let bytes = payload.len() + request_bytes(request);
         let index = match self.chunks.get(self.current as usize) {
             Some(chunk) if chunk.data.capacity() - chunk.data.len() >= bytes => self.current,
             _ => self.make_room(bytes),
@@ -237,7 +263,7 @@ impl Chunks {
         let chunk = &mut self.chunks[index as usize];
         let offset = chunk.data.len() as u32;
         chunk.data.extend_from_slice(payload);
-        let len = payload.len() as u32 | append_name(&mut chunk.data, reply_to);
+        let len = payload.len() as u32 | append_request(&mut chunk.data, request);
         chunk.live += 1;
         if index != self.current {
             chunk.seal();
@@ -279,16 +305,27 @@ impl Chunks {
         span.payload_in(self.chunks[span.chunk as usize].bytes())
     }
 
-    /// The inbox that the message's reply goes to.
     #[inline]
-    pub(crate) fn reply_to(&self, span: Span) -> Option<&str> {
-        span.reply_to_in(|| self.chunks[span.chunk as usize].bytes())
+    pub(crate) fn request(&self, span: Span) -> Option<Request<'_>> {
+        span.request_in(|| self.chunks[span.chunk as usize].bytes())
     }
 
-    /// Bytes that the span takes in the queue's memory: the payload and the name of the inbox.
+    /// The same without the name, which is quicker.
+    #[inline]
+    pub(crate) fn terms(&self, span: Span) -> Option<CallTerms> {
+        span.call_in(|| self.chunks[span.chunk as usize].bytes()).map(|(terms, _)| terms)
+    }
+
+    /// The length of that name.
+    #[inline]
+    pub(crate) fn inbox_bytes(&self, span: Span) -> Option<usize> {
+        span.call_in(|| self.chunks[span.chunk as usize].bytes()).map(|(_, name)| name.len())
+    }
+
+    /// Bytes that the span takes in the queue's memory: the payload and what makes it a call.
     #[inline]
     pub(crate) fn held_bytes(&self, span: Span) -> u64 {
-        span.payload_bytes() + reply_to_bytes(self.reply_to(span)) as u64
+        span.payload_bytes() + self.inbox_bytes(span).map_or(0, |bytes| reply_to_bytes(Some("")) + bytes) as u64
     }
 
     /// Frees the span and returns how many bytes it took.
@@ -332,7 +369,7 @@ impl Chunks {
             return span;
         };
         coop::spend_bytes(self.free(span) as usize);
-        self.insert(span.payload_in(&old), span.reply_to_in(|| &old))
+        self.insert(span.payload_in(&old), span.request_in(|| &old))
     }
 
     /// Bytes allocated for chunks, used or not.
@@ -410,14 +447,15 @@ mod tests {
     #[test]
     fn the_name_of_an_inbox_is_stored_and_freed_with_its_payload() {
         let mut chunks = Chunks::new();
-        let named = chunks.insert(b"ask", Some("_inbox.a"));
+        let terms = CallTerms { id: 1 << 60, wait_ms: 300_000, has_deadline: true, fails_fast: false };
+        let named = chunks.insert(b"ask", Some(("_inbox.a", terms)));
         let plain = chunks.insert(b"tell", None);
-        let bare = chunks.insert(b"", Some("_inbox.b"));
-        assert_eq!((chunks.get(named), chunks.reply_to(named)), (&b"ask"[..], Some("_inbox.a")));
-        assert_eq!((chunks.get(plain), chunks.reply_to(plain)), (&b"tell"[..], None));
-        assert_eq!((chunks.get(bare), chunks.reply_to(bare)), (&b""[..], Some("_inbox.b")));
+        let bare = chunks.insert(b"", Some(("_inbox.b", terms)));
+        assert_eq!((chunks.get(named), chunks.request(named)), (&b"ask"[..], Some(("_inbox.a", terms))));
+        assert_eq!((chunks.get(plain), chunks.request(plain)), (&b"tell"[..], None));
+        assert_eq!((chunks.get(bare), chunks.request(bare)), (&b""[..], Some(("_inbox.b", terms))));
         assert_eq!((named.payload_bytes(), bare.payload_bytes()), (3, 0));
-        assert_eq!([named, plain, bare].map(|span| chunks.free(span)), [13, 4, 10]);
+        assert_eq!([named, plain, bare].map(|span| chunks.free(span)), [26, 4, 23]);
         assert_eq!(chunks.live_bytes(), 0);
     }
 

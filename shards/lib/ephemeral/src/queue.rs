@@ -9,6 +9,7 @@ use std::{
 use queen_sla::Meter;
 
 use crate::Millis;
+use crate::engine::Workers;
 use crate::index::Index;
 use crate::paged::Paged;
 use crate::part::Part;
@@ -32,6 +33,7 @@ pub(crate) struct Queue {
     pub(crate) declared: Option<Box<Declared>>,
     drops: Option<Box<Drops>>,
     pub(crate) meter: Option<Box<Meter>>,
+    pub(crate) workers: Option<Box<Workers>>,
     pub(crate) groups: Box<[Option<Group>]>,
     pub(crate) group_count: u16,
     /// Parked pops.
@@ -143,6 +145,7 @@ impl Queue {
             declared: None,
             drops: None,
             meter: None,
+            workers: None,
             groups: Box::default(),
             group_count: 0,
             parked: 0,

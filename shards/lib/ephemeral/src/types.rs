@@ -249,6 +249,9 @@ pub enum PushError {
     /// The push would exceed the queue's limit of partitions.
     #[error("the queue has reached its limit of partitions")]
     PartitionLimit,
+    /// The call fails fast, and nobody would take it.
+    #[error("the queue has no worker")]
+    NoWorker,
 }
 
 /// Why a pop was refused.
@@ -293,7 +296,7 @@ pub struct Deleted {
 pub struct Drops {
     /// For `maxLength` or `maxBytes`, under `dropOldest`.
     pub bounds: u64,
-    /// At their TTL.
+    /// At their TTL, or because their call has ended.
     pub ttl: u64,
     /// At the retry limit, counted once for each group that used up its attempts.
     pub retry: u64,

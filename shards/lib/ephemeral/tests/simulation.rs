@@ -84,3 +84,16 @@ fn pops_without_a_partition_get_every_message_of_a_sharded_queue_once() {
     println!("refused, looks cancelled, given back: {totals:?}");
     assert!(totals.iter().all(|&count| count > 0) || is_one_seed());
 }
+
+#[test]
+fn each_call_ends_once_and_one_with_a_deadline_neither_runs_twice_nor_stays() {
+    let mut totals = std::collections::BTreeMap::<_, u64>::new();
+    for seed in seeds(12) {
+        let mut brokers = sim::calls::Brokers::new(seed);
+        (0..OPERATIONS_PER_SEED).for_each(|_| brokers.step());
+        brokers.settle();
+        brokers.counts.into_iter().for_each(|(what, count)| *totals.entry(what).or_default() += count);
+    }
+    let kinds = ["dropped", "full", "handed over", "in doubt", "no_worker", "too_late", "withdrawn"];
+    assert!(totals.keys().eq(&kinds) || is_one_seed(), "{totals:?}");
+}

@@ -3,12 +3,14 @@
 //! These types do not check the names of queues, partitions and groups. Each protocol does that before it makes a key.
 
 mod ack;
+mod call;
 
 use std::fmt;
 
 use uuid::{Uuid, fmt::Hyphenated};
 
 pub use self::ack::{AckOutcome, AckStatus};
+pub use self::call::{CallTerms, NoReplyReason};
 
 /// A tenant: the first part of every queue's key.
 #[derive(Copy, Clone, Eq, PartialEq, Hash, Ord, PartialOrd, Debug)]

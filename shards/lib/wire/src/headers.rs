@@ -1,4 +1,4 @@
-//! The member `headers` of a durable message: an object of strings.
+//! The member `headers` of a message: an object of strings.
 //!
 //! It is checked once and kept as JSON text, so that any number of headers takes no memory. Another shape is never an
 //! error, because the member was ignored before it had a meaning.
@@ -50,6 +50,12 @@ impl<'a> Headers<'a> {
     #[must_use]
     pub fn is_empty(self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Their JSON text as it was sent. Empty if there are none.
+    #[must_use]
+    pub fn json(self) -> &'a str {
+        self.0
     }
 
     /// The size of their JSON text in bytes. Their names and values, each with its length, take about as much at most.

@@ -204,8 +204,7 @@ fn append_error(value: Value<'_>, error: &ApiError) {
 }
 
 /// Appends `"status":…,"error":…,"code":…` to an object.
-pub(super) fn append_error_members(out: &mut Vec<u8>, ApiError { code, message, .. }: &ApiError) {
-    member(out, "status").number(code.status().into());
-    member(out, "error").text(message);
-    member(out, "code").plain(code.word());
+pub(super) fn append_error_members(out: &mut Vec<u8>, error: &ApiError) {
+    member(out, "status").number(error.code.status().into());
+    error.append_members(out);
 }

@@ -16,11 +16,18 @@ use crate::{http::Edge, shard::calls::CallResult};
 pub(crate) struct ReplyLines {
     frame: Frame,
     has_begun: bool,
+    is_pipelined: bool,
+    has_told_of_stop: bool,
 }
 
 impl ReplyLines {
-    pub(crate) fn new(frame: Frame) -> Self {
-        Self { frame, has_begun: false }
+    pub(crate) fn new(frame: Frame, is_pipelined: bool) -> Self {
+        Self { frame, has_begun: false, is_pipelined, has_told_of_stop: false }
+    }
+
+    /// Whether the next piece tells the caller to send its next calls to another broker.
+    pub(crate) fn has_to_tell_of_stop(&self, edge: &Edge) -> bool {
+        self.is_pipelined && !self.has_told_of_stop && edge.node.is_stopping()
     }
 
     /// Whether the connection stays open after it.
@@ -39,11 +46,18 @@ impl ReplyLines {
     ) {
         let (mark, is_first) = (out.mark(), !std::mem::replace(&mut self.has_begun, true));
         if is_first && open.is_none() {
-            self.frame.keep_alive &= !edge.node.is_stopping() && (is_last || !self.frame.http10);
+            // Batches that are on their way still get their refusals.
+            let may_go_on = !edge.node.is_stopping() || self.is_pipelined && !is_last;
+            self.frame.keep_alive &= may_go_on && (is_last || !self.frame.http10);
         }
+        let tells_of_stop = self.has_to_tell_of_stop(edge);
+        self.has_told_of_stop |= tells_of_stop;
         results.iter().filter_map(|result| result.reply.as_ref().err()).for_each(|error| out.count_refusal(error.code));
         let head = head(&self.frame, 200, ContentType::JsonLines);
         out.assemble(|body, bytes| {
+            if tells_of_stop {
+                body.extend_from_slice(b"{\"stopping\":true}\n");
+            }
             results.into_iter().for_each(|result| append_line(body, result));
             if let Some(open) = open {
                 body.extend_from_slice(b"{\"open\":");
@@ -67,15 +81,13 @@ fn append_line(out: &mut Vec<u8>, mut result: CallResult) {
     append_u64(out, result.id);
     match &mut result.reply {
         Ok(payload) => {
-            // In valid JSON, a line break can only stand between tokens.
-            for step in payload.chunks_mut(coop::STEP_BYTES) {
-                step.iter_mut().for_each(|byte| *byte = if matches!(*byte, b'\n' | b'\r') { b' ' } else { *byte });
-                coop::spend_bytes(step.len() / 4);
-            }
+            join_lines(payload);
             next_member(out, "reply").json(payload);
         }
         Err(error) => {
+            let start = out.len();
             append_error_members(out, error);
+            join_lines(&mut out[start..]);
             if let Some(seconds) = error.retry_after_s() {
                 next_member(out, "retryAfterMs").number(u64::from(seconds) * 1000);
             }
@@ -83,4 +95,12 @@ fn append_line(out: &mut Vec<u8>, mut result: CallResult) {
     }
     out.extend_from_slice(b"}\n");
     coop::spend_bytes(coop::UNIT_BYTES / 2);
+}
+
+/// In valid JSON, a line break can only stand between tokens.
+fn join_lines(json: &mut [u8]) {
+    for step in json.chunks_mut(coop::STEP_BYTES) {
+        step.iter_mut().for_each(|byte| *byte = if matches!(*byte, b'\n' | b'\r') { b' ' } else { *byte });
+        coop::spend_bytes(step.len() / 4);
+    }
 }

@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use queen_ids::NoReplyReason;
 use queen_listener::slow::Cause;
 
 use super::{
@@ -20,7 +21,7 @@ use crate::{
     },
     shard::{
         claim::DeliveryClaim,
-        error::{ApiError, Code},
+        error::ApiError,
         pending::{Operation, Outcome},
         reply::Messages,
     },
@@ -108,11 +109,11 @@ impl PendingResponse {
 
     /// Ends the wait, because the client has sent its last byte or the node is stopping. A pop gets nothing, and a
     /// request gets no reply. An exchange goes on with its other parts. A fetch returns what is there without waiting.
-    pub(crate) fn end_wait(&mut self) {
+    pub(crate) fn end_wait(&mut self, reason: NoReplyReason) {
         let nothing = match std::mem::replace(&mut self.waits, WaitKind::No) {
             WaitKind::No | WaitKind::Ended => return,
             WaitKind::ForMessages => Outcome::nothing(),
-            WaitKind::ForReply => Outcome::Refused(ApiError::no_reply()),
+            WaitKind::ForReply => Outcome::Refused(ApiError::no_reply(reason)),
             WaitKind::ForStore | WaitKind::ForAutoAck => {
                 match &mut self.work {
                     Work::Stored(stored) => match stored.end_wait() {
@@ -230,7 +231,7 @@ impl Completion {
         match self {
             Self::Stored(answered) if answered.has_popped_messages() => {}
             Self::Exchange(result) => result.pop = result.pop.take().map(|_| Outcome::Refused(refusal)),
-            Self::Outcome(Outcome::Replied(_) | Outcome::Refused(ApiError { code: Code::NoReply, .. })) => {
+            Self::Outcome(outcome) if outcome.ends_call() => {
                 *self = Self::Outcome(Outcome::Refused(refusal.for_queued_call()));
             }
             _ if route.allows_late_error() => *self = Self::Outcome(Outcome::Refused(refusal)),

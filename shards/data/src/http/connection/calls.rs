@@ -15,7 +15,7 @@ use queen_runtime as rt;
 use super::{Abort, Connection, timeout::Activity};
 use crate::{
     http::call::{PendingResponse, ReplyLines, ResponseBuffer},
-    shard::{calls::OpenCalls, error::Code},
+    shard::{calls::OpenCalls, error::ApiError},
 };
 
 /// Why a wait for results has ended.
@@ -23,7 +23,7 @@ use crate::{
 enum Woken {
     /// There is something to write, or there may be because the rules have changed.
     ToWrite,
-    /// The client has sent its last byte or lost its credential, or the node stops.
+    /// The client has sent its last byte or lost its credential.
     ToCancel,
 }
 
@@ -32,9 +32,10 @@ impl Connection {
     pub(super) async fn stream_replies(&mut self, pending: &PendingResponse, is_pipelined: bool) -> Result<(), Abort> {
         let mut calls = self.client.calls.take().expect("the handler has left them there");
         let open = &mut calls.open;
-        let mut lines = ReplyLines::new(pending.frame.clone());
         // Without chunks, only closing the connection ends a response that has begun.
-        if let Err(abort) = self.write_lines(open, &mut lines, is_pipelined && !pending.frame.http10).await {
+        let is_pipelined = is_pipelined && !pending.frame.http10;
+        let mut lines = ReplyLines::new(pending.frame.clone(), is_pipelined);
+        if let Err(abort) = self.write_lines(open, &mut lines, is_pipelined).await {
             open.cancel_all().await;
             return Err(abort);
         }
@@ -58,7 +59,7 @@ impl Connection {
         let mut is_cancelled = false;
         loop {
             let may_pass_on = is_pipelined && lines.keeps_alive();
-            if !is_cancelled && poll_fn(|cx| self.poll_calls(cx, calls, may_pass_on)).await? == Woken::ToCancel {
+            if !is_cancelled && poll_fn(|cx| self.poll_calls(cx, calls, lines, may_pass_on)).await? == Woken::ToCancel {
                 is_cancelled = true;
                 calls.cancel_all().await;
             }
@@ -72,7 +73,7 @@ impl Connection {
             if let Some(refusal) = self.client.refusal(&self.edge) {
                 results
                     .iter_mut()
-                    .filter(|it| it.reply.as_ref().err().is_none_or(|error| error.code == Code::NoReply))
+                    .filter(|it| it.reply.as_ref().err().is_none_or(ApiError::ends_call))
                     .for_each(|it| it.reply = Err(refusal.clone().for_queued_call()));
             }
             let passes_on = may_pass_on && self.input.has_next_request() && !calls.has_results();
@@ -97,11 +98,21 @@ impl Connection {
     }
 
     /// Waits for results, and reads ahead in the meantime.
-    fn poll_calls(&mut self, cx: &mut Context<'_>, calls: &OpenCalls, may_pass_on: bool) -> Poll<Result<Woken, Abort>> {
+    fn poll_calls(
+        &mut self,
+        cx: &mut Context<'_>,
+        calls: &OpenCalls,
+        lines: &ReplyLines,
+        may_pass_on: bool,
+    ) -> Poll<Result<Woken, Abort>> {
         let Some(due_ms) = self.client.may_wait_until(&self.edge).filter(|_| !self.edge.node.refuses_clients()) else {
             return Poll::Ready(Ok(Woken::ToCancel));
         };
-        if calls.has_results() || calls.is_empty() || calls.needs_check(&self.edge) {
+        if calls.has_results()
+            || calls.is_empty()
+            || calls.needs_check(&self.edge)
+            || lines.has_to_tell_of_stop(&self.edge)
+        {
             return Poll::Ready(Ok(Woken::ToWrite));
         }
         let ended = self.poll_ahead(cx)?;

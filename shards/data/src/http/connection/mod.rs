@@ -77,7 +77,7 @@ const FLUSH_BYTES: usize = 256 * 1024;
 const UNCHARGED_BODY_BYTES: usize = 1024;
 
 /// Serves a connection until either side closes it. `late` is present if the node was shutting down when it accepted
-/// the connection. Such a connection can become a peer link; all other requests on it are refused. If it has
+/// the connection. Such a connection can become a peer link or bring replies; all other requests on it are refused. If it has
 /// `moved` here, that is its tenant and the shard that has accepted it.
 pub(crate) async fn serve(
     edge: Rc<Edge>,
@@ -343,6 +343,7 @@ impl Connection {
         let edge = Rc::clone(&self.edge);
         let mut consumed = 0;
         let mut started = Instant::now();
+        let refuses_bodies = self.late.is_some() && !edge.node.has_last_calls();
         let mut pipeline = Pipeline::<HeadNotes>::default();
         let next = loop {
             let (decoded, notes) = pipeline.decode(&mut self.input.decoder, &bytes[consumed..], &edge.limits);
@@ -354,14 +355,14 @@ impl Connection {
                     } else {
                         self.timing.incomplete(&edge.slow, &self.stream, started);
                     }
-                    if self.late.is_some() && matches!(self.input.decoder.phase(), Phase::Body { .. }) {
+                    if refuses_bodies && matches!(self.input.decoder.phase(), Phase::Body { .. }) {
                         // The request is refused whatever its body is, so the response does not wait for the body.
                         out.reply(&Frame::last(started), &ApiError::stopping().into());
                         break Next::Close;
                     }
                     break self.check_head(&bytes[consumed..], out);
                 }
-                Decoded::ExpectContinue if self.late.is_some() => {
+                Decoded::ExpectContinue if refuses_bodies => {
                     out.reply(&Frame::last(started), &ApiError::stopping().into());
                     break Next::Close;
                 }
@@ -384,7 +385,9 @@ impl Connection {
                     consumed += taken;
                     break Next::Upgrade;
                 }
-                Decoded::Request { request, consumed: taken } if self.late.is_some() && !is_probe(request.path) => {
+                Decoded::Request { request, consumed: taken }
+                    if self.late.is_some() && !is_probe(request.path) && !edge.brings_last_replies(&request) =>
+                {
                     let frame = Frame { head_only: request.method == Method::Head, ..Frame::last(started) };
                     out.reply(&frame, &ApiError::stopping().into());
                     consumed += taken;

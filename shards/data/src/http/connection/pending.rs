@@ -7,6 +7,7 @@ use std::{
     time::Instant,
 };
 
+use queen_ids::NoReplyReason;
 use queen_runtime as rt;
 
 use super::{Abort, Connection, timeout::Activity};
@@ -53,9 +54,11 @@ impl Connection {
                 WaitKind::ForStore | WaitKind::ForMessages | WaitKind::ForReply => {
                     // On shutdown, this node's engines end the waits that are theirs. All others have to end here.
                     let is_own = !matches!(pending.waits, WaitKind::ForStore) && !pending.work.is_elsewhere();
-                    let has_to_end = self.edge.node.refuses_clients() || (!is_own && self.edge.node.is_stopping());
+                    let is_call = matches!(pending.waits, WaitKind::ForReply);
+                    let is_over = if is_call { self.edge.are_calls_over.get() } else { self.edge.node.is_stopping() };
+                    let has_to_end = self.edge.node.refuses_clients() || (!is_own && is_over);
                     let Some(due_ms) = self.client.may_wait_until(&self.edge).filter(|_| !has_to_end) else {
-                        pending.end_wait();
+                        pending.end_wait(if is_over { NoReplyReason::BrokerStopped } else { NoReplyReason::Cancelled });
                         continue;
                     };
                     self.timer.arm(due_ms, cx);
@@ -63,7 +66,7 @@ impl Connection {
                 WaitKind::ForAutoAck => {}
             }
             ready!(self.poll_ahead(cx))?;
-            pending.end_wait();
+            pending.end_wait(NoReplyReason::Cancelled);
         }
     }
 

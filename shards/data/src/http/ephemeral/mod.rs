@@ -7,6 +7,7 @@ mod ack;
 pub(crate) mod declare;
 mod exchange;
 pub(crate) mod group;
+mod headers;
 mod pop;
 mod push;
 pub(crate) mod reads;

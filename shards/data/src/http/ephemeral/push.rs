@@ -7,10 +7,14 @@ use queen_auth::{Operation::Write, Resource::Topic};
 use queen_coop as coop;
 use queen_ephemeral::{SharedPayloads, inbox};
 use queen_ids::QueueKey;
-use queen_wire::body::{ITEMS_MAX, PushBody, Span, parse_push};
+use queen_wire::{
+    body::{ITEMS_MAX, PushBody, Span, missing_payload, parse_push},
+    peer::Purpose,
+};
 
+use super::headers::all_with_headers;
 use crate::{
-    http::handler::{ApiError, Call, Edge, HandlerOutcome, HandlerResult, ResponseBuffer, Right},
+    http::handler::{ApiError, Call, Code, Edge, HandlerOutcome, HandlerResult, ResponseBuffer, Right},
     peers::Owner,
     shard::{
         gate::{self, Admission},
@@ -57,7 +61,13 @@ impl Edge {
         publications: &mut Publications,
     ) -> Result<PushProgress, ApiError> {
         let is_reply = inbox::is_inbox(&push.queue);
-        let bytes = spans.first().zip(spans.last()).map_or(0, |(first, last)| (last.end - first.start) as usize);
+        if let Some((index, _)) = push.error.filter(|_| !is_reply) {
+            let message = format!("{}; only a push to an inbox may have an `error` instead", missing_payload(index));
+            return Err(ApiError::new(Code::EphemeralBadRequest, message));
+        }
+        let copy = (!push.headers.is_empty()).then(|| all_with_headers(call.request.body, spans, &push.headers));
+        let (text, stored) = copy.as_ref().map_or((call.request.body, spans), |(text, spans)| (text, spans));
+        let bytes = stored.first().zip(stored.last()).map_or(0, |(first, last)| (last.end - first.start) as usize);
         if is_reply {
             // Only its inbox knows what a reply needs.
             call.guard.checklist.restart(if call.guard.has_limits() && !spans.is_empty() {
@@ -73,17 +83,18 @@ impl Edge {
         }
         self.rembus.check_room(call.tenant, &push.queue)?;
 
-        let payloads = spans.iter().map(|span| &call.request.body[span.start as usize..span.end as usize]);
-        let progress = match self.store_push(&admission, call, &push, payloads.clone(), bytes > coop::STEP_BYTES)? {
-            PushProgress::Forwarded(operation) => PushProgress::Forwarded(admission.sent_as(operation)),
-            done @ PushProgress::Done(_) => {
-                admission.sent();
-                done
-            }
-        };
+        let progress =
+            match self.store_push(&admission, call, &push, payloads_at(text, stored), bytes > coop::STEP_BYTES)? {
+                PushProgress::Forwarded(operation) => PushProgress::Forwarded(admission.sent_as(operation)),
+                done @ PushProgress::Done(_) => {
+                    admission.sent();
+                    done
+                }
+            };
 
         // Anybody may reply to an inbox that is not open, so Rembus must not get that.
-        let is_private = is_reply && call.guard.has_limits();
+        let is_private = is_reply && call.guard.has_limits() || push.error.is_some();
+        let payloads = payloads_at(call.request.body, spans);
         let publish =
             if is_private { None } else { self.rembus.prepare_publication(call.tenant, &push.queue, payloads) };
         Ok(match publish {
@@ -97,7 +108,7 @@ impl Edge {
         self: &Rc<Self>,
         _: &Admission,
         call: &Call<'_>,
-        PushBody { queue, partition, .. }: &PushBody<'_>,
+        PushBody { queue, partition, error, .. }: &PushBody<'_>,
         payloads: impl ExactSizeIterator<Item = &'p [u8]> + Clone + Send + Sync,
         is_large: bool,
     ) -> Result<PushProgress, ApiError> {
@@ -122,10 +133,13 @@ impl Edge {
             });
         }
         let is_checked_reply = is_reply && call.guard.has_limits();
-        // The pump screens the replies to a guarded inbox.
-        let is_here = |owner: &Owner, shard| {
-            shard == self.id() && *owner == Owner::Local && !(is_reply && self.is_guarded_inbox(tenant, queue))
+        // Only the first message is a reply.
+        let purpose = error.filter(|(index, _)| *index == 0).map_or(Purpose::Plain, |(_, purpose)| purpose);
+        let needs_pump = || {
+            purpose != Purpose::Plain || self.is_guarded_inbox(tenant, queue) || self.may_be_elsewhere(tenant, queue)
         };
+        let is_here =
+            |owner: &Owner, shard| shard == self.id() && *owner == Owner::Local && !(is_reply && needs_pump());
         if (!is_large || payloads.len() > 1) && is_here(&owner, shard) {
             if is_checked_reply {
                 call.guard.check_reply(self.queue_of_inbox(tenant, queue))?;
@@ -139,7 +153,7 @@ impl Edge {
             )?));
         }
         // The request is in a buffer that connections share, so its payloads are copied for the owner.
-        let ask = coop::pausable(|| PushAsk::copy(key(), partition.to_string(), payloads));
+        let ask = PushAsk { purpose, ..coop::pausable(|| PushAsk::copy(key(), partition.to_string(), payloads)) };
         if is_checked_reply {
             return Ok(PushProgress::Forwarded(self.forward_reply(call.guard.clone(), ask)));
         }
@@ -176,6 +190,10 @@ impl Edge {
             call.guard.checklist.require_named()
         })
     }
+}
+
+fn payloads_at<'p>(text: &'p [u8], spans: &[Span]) -> impl ExactSizeIterator<Item = &'p [u8]> + Clone + Send + Sync {
+    spans.iter().map(|span| &text[span.start as usize..span.end as usize])
 }
 
 /// A push that was accepted or forwarded.

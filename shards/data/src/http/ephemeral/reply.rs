@@ -53,8 +53,7 @@ impl Edge {
         };
         let outcome = Box::pin(async move {
             let (key, partition) = (reply.key.clone(), reply.partition.clone());
-            let question =
-                PushAsk { key, partition, bytes: Vec::new(), ends: Vec::new(), reply_to: Some(String::new()) };
+            let question = PushAsk { reply_to: Some(String::new()), ..PushAsk::empty(key, partition) };
             let queue = match send(question).await {
                 Outcome::Refused(ApiError { code: Code::Forbidden, message, .. }) => Some(message),
                 Outcome::Refused(error) => return Outcome::Refused(error),

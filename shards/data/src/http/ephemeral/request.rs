@@ -15,6 +15,7 @@ use queen_fabric::slice::slice;
 use queen_ids::QueueKey;
 use queen_wire::body::{RequestBody, parse_request};
 
+use super::headers::with_headers;
 use crate::{
     http::handler::{ApiError, Call, Code, Edge, HandlerResult, WaitKind},
     peers::{DEFAULT_PARTITION, InboxRequest, Owner},
@@ -43,13 +44,16 @@ impl Edge {
         add_waiter: &dyn Fn() -> WaiterId,
     ) -> Result<Operation, ApiError> {
         let user = call.guard.principal().filter(|_| body.reply_to.is_some());
+        let payload = with_headers(&call.request.body[std::ops::Range::from(body.payload)], body.headers);
         let request = InboxRequest {
             tenant: call.tenant,
             queue: &body.queue,
             partition: &body.partition,
-            payload: &call.request.body[std::ops::Range::from(body.payload)],
+            payload: &payload,
             reply_to: body.reply_to.as_deref(),
             wait_ms: body.timeout_ms,
+            has_deadline: body.has_deadline,
+            fails_fast: body.fails_fast,
             requester: user
                 .map_or(0, |user| slice(call.tenant, user.identity().subject.as_deref().unwrap_or_default())),
         };
@@ -74,6 +78,8 @@ impl Edge {
             reply_to: name.to_owned(),
             wait_ms: request.wait_ms,
             requester: request.requester,
+            has_deadline: request.has_deadline,
+            fails_fast: request.fails_fast,
         };
         let operation = match request.reply_to {
             Some(name) if inbox_owner != Owner::Local || self.home(request.tenant, name) != self.id() => {

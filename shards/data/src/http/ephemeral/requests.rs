@@ -8,7 +8,9 @@ use queen_coop as coop;
 use queen_wire::body::{RequestsBody, parse_requests};
 
 use crate::{
-    http::handler::{ApiError, Call, Code, Edge, HandlerResult, Route, WaitKind, Work},
+    http::handler::{
+        ApiError, Call, Code, Edge, Frame, HandlerOutcome, HandlerResult, PendingResponse, Route, WaitKind, Work,
+    },
     shard::calls::OpenCalls,
 };
 
@@ -21,7 +23,11 @@ impl Edge {
         started?;
         // Each call has answered for itself.
         call.guard.checklist.waive();
-        Ok(call.pending_as(Route::Requests, Work::Calls { is_pipelined: body.is_pipelined }, WaitKind::ForReply, ""))
+        // In a stop, its open calls have to be able to pass to the next response.
+        let keep_alive = call.frame.keep_alive || body.is_pipelined && call.request.keep_alive;
+        let frame = Frame { route: Route::Requests, keep_alive, ..call.frame.clone() };
+        let work = Work::Calls { is_pipelined: body.is_pipelined };
+        Ok(HandlerOutcome::Pending(PendingResponse { work, frame, waits: WaitKind::ForReply, queue: Box::default() }))
     }
 
     /// After an error, nothing of the batch is done.

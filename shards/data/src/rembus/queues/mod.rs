@@ -389,7 +389,7 @@ impl Rembus {
         let key = QueueKey { tenant, queue: queue.to_owned() };
         let owner = self.shard.owner_of(tenant, &key.queue, DEFAULT_PARTITION);
         let ends = vec![bytes.len()];
-        let ask = PushAsk { key, partition: DEFAULT_PARTITION.to_owned(), bytes, ends, reply_to: None };
+        let ask = PushAsk { bytes, ends, ..PushAsk::empty(key, DEFAULT_PARTITION.to_owned()) };
         match admission.sent_as(self.shard.route_push(owner, Box::new(ask))?).outcome().await {
             Outcome::Refused(error) => Err(error),
             _ => Ok(()),

@@ -1,6 +1,6 @@
 //! Configure, reset and delete.
 
-use queen_ids::TenantId;
+use queen_ids::{NoReplyReason, TenantId};
 
 use super::Engine;
 use crate::Millis;
@@ -154,8 +154,15 @@ impl Engine {
 
     /// Drops every message and voids every lease. Returns how many of the messages were counted.
     fn empty(&mut self, queue: u32) -> u64 {
+        self.fail_undelivered_in(queue, NoReplyReason::Dropped);
         let record = &mut self.queues[queue];
         let Some(contents) = record.contents.take() else { return 0 };
+        if record.workers.is_some() && !self.deadlines.is_empty() {
+            let slots = contents.places().flat_map(|place| contents.partition(place).ring.iter());
+            for slot in slots.filter(|slot| slot.is_call()) {
+                self.deadlines.remove(contents.chunks.terms(slot.span), slot.sequence, &mut self.state_timers);
+            }
+        }
         let (dropped, partitions) = (contents.depth, u64::from(contents.count));
         self.totals.messages -= dropped;
         self.totals.payload_bytes -= contents.bytes;

@@ -3,6 +3,7 @@
 use queen_ids::TenantId;
 
 use super::Engine;
+use crate::partition::Slot;
 use crate::queue::{Links, List, Queue};
 use crate::slab::NONE;
 use crate::types::TenantUsage;
@@ -71,7 +72,9 @@ impl Engine {
                     }
                     for group in queue.group_slots() {
                         let from = partition.fresh_from(group);
-                        assert!(partition.ring.iter_from(from).all(|slot| slot.is_counted(queue.group_count)));
+                        let is_fresh =
+                            |slot: &Slot| slot.is_counted(queue.group_count) || slot.is_dead() && slot.span.is_call();
+                        assert!(partition.ring.iter_from(from).all(is_fresh));
                         if let Some(ready) = &queue.group(group).ready {
                             let head = partition.head(group);
                             let listed = ready.heads.iter().find(|&&(_, listed)| listed == place).map(|&(key, _)| key);
@@ -124,6 +127,7 @@ impl Engine {
         assert_eq!(u64::from(self.wait_timers.len()), parked + stats.inboxes, "every waiter has a timer");
         assert_eq!(self.check_idle(self.idle, |queue| queue.idle), idle);
         self.check_tenants();
+        self.check_deadlines();
     }
 
     /// Walks a list of idle queues. Returns how many it has.

@@ -1,6 +1,6 @@
 //! What happens after a delivery: the answer is written or lost, and the consumer acknowledges it.
 
-use queen_ids::TenantId;
+use queen_ids::{NoReplyReason, TenantId};
 
 use super::messages::Cause;
 use super::{Engine, LEASE_BYTES};
@@ -51,9 +51,10 @@ impl Engine {
             if data.leased {
                 self.return_leased(queue, group, *run);
             } else {
-                self.return_consumed(queue, group, *run);
+                self.return_consumed(queue, group, *run, data.is_in_doubt);
                 self.arm_ttl(queue, run.partition);
             }
+            self.drop_ended_calls(queue, *run, data.is_in_doubt && !data.leased);
             self.refresh(queue, run.partition);
             self.tidy(queue, run.partition);
         }
@@ -86,6 +87,7 @@ impl Engine {
             }
             slot.pins -= 1;
             if slot.pins == 0 && slot.is_spent(groups) {
+                self.deadlines.remove(chunks.terms(slot.span), slot.sequence, &mut self.state_timers);
                 bytes += chunks.free(slot.span);
                 slot.span.chunk = crate::slab::NONE;
                 freed += 1;
@@ -97,7 +99,7 @@ impl Engine {
     }
 
     /// Returns a run of autoAck messages to the group.
-    fn return_consumed(&mut self, queue: u32, group: u16, run: Run) {
+    fn return_consumed(&mut self, queue: u32, group: u16, run: Run, is_in_doubt: bool) {
         let ttl_ms = self.limits(queue).ttl_ms;
         let record = &mut self.queues[queue];
         let groups = record.group_count;
@@ -116,6 +118,9 @@ impl Engine {
             if spent && expired {
                 if slot.pins == 0 {
                     partition.spent -= 1;
+                    if run.attempts == 1 && groups == 1 && !is_in_doubt {
+                        self.fail_call_at(queue, run.partition, at, NoReplyReason::Dropped);
+                    }
                     self.free_payload(queue, run.partition, at);
                 }
                 self.queues[queue].group_mut(group).skipped += 1;
@@ -201,6 +206,10 @@ impl Engine {
                 AckOutcome::Acked
             }
             AckStatus::Retry if id.attempts >= retry_limit => {
+                // Otherwise another group may reply.
+                if self.queues[queue].group_count == 1 {
+                    self.fail_call_at(queue, place, at, NoReplyReason::Dropped);
+                }
                 self.drop_exhausted(queue, place, at, group);
                 AckOutcome::Acked
             }
@@ -213,6 +222,7 @@ impl Engine {
                 AckOutcome::Redelivered
             }
         };
+        self.drop_ended_calls(queue, Run::of_one(sequence, place, id.attempts), false);
         self.refresh(queue, place);
         self.tidy(queue, place);
         if outcome == AckOutcome::Redelivered {

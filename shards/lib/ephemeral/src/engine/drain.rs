@@ -57,6 +57,9 @@ impl Engine {
                 break;
             }
             coop::spend_bytes(MESSAGE_WORK_BYTES);
+            if slot.is_dead() {
+                continue;
+            }
             if at >= fresh_from && !is_last_reader {
                 break;
             }

@@ -7,7 +7,7 @@ use hashbrown::HashTable;
 use queen_coop as coop;
 use queen_ids::TenantId;
 
-use super::{Engine, INBOX_BYTES, WaitTimer};
+use super::{Engine, INBOX_BYTES, Notice, NoticeKind, WaitTimer};
 use crate::Millis;
 use crate::delivery::Sink;
 use crate::inbox::InboxId;
@@ -20,6 +20,8 @@ pub(super) struct Inboxes {
     /// Inboxes whose name the requester chose.
     chosen: HashTable<u32>,
     serials: u64,
+    /// The id of the call of the first inbox. It is random, and the others count on from it.
+    first_call: u64,
 }
 
 struct Inbox {
@@ -32,18 +34,21 @@ struct Inbox {
     queue: Option<Box<str>>,
     /// The partition of its request, if that has to be delivered before a reply counts.
     partition: Option<Box<str>>,
+    /// If its request has a deadline: the names of that queue and partition, and the length of the first.
+    target: Option<(Box<str>, u16)>,
 }
 
 impl Inbox {
     fn memory_bytes(&self) -> u64 {
-        INBOX_BYTES
-            + self.name.iter().chain(&self.queue).chain(&self.partition).map(|name| name.len() as u64).sum::<u64>()
+        let names =
+            self.name.iter().chain(&self.queue).chain(&self.partition).chain(self.target.iter().map(|it| &it.0));
+        INBOX_BYTES + names.map(|name| name.len() as u64).sum::<u64>()
     }
 }
 
 impl Inboxes {
-    pub(super) const fn new() -> Self {
-        Self { slab: Slab::new(), chosen: HashTable::new(), serials: 0 }
+    pub(super) const fn new(first_call: u64) -> Self {
+        Self { slab: Slab::new(), chosen: HashTable::new(), serials: 0, first_call }
     }
 
     pub(super) const fn len(&self) -> u32 {
@@ -77,8 +82,16 @@ impl Engine {
         }
         let serial = self.inboxes.serials;
         self.inboxes.serials += 1;
-        let inbox =
-            Inbox { serial, tenant, waiter, timer: NONE, name: name.map(Into::into), queue: None, partition: None };
+        let inbox = Inbox {
+            serial,
+            tenant,
+            waiter,
+            timer: NONE,
+            name: name.map(Into::into),
+            queue: None,
+            partition: None,
+            target: None,
+        };
         self.memory += inbox.memory_bytes();
         let index = self.inboxes.slab.insert(inbox);
         let timer = self.wait_timers.insert(now_ms.saturating_add(wait_ms), WaitTimer::Inbox(index));
@@ -90,6 +103,36 @@ impl Engine {
             chosen.insert_unique(hash_of(hasher, tenant, Some(name)), index, hash);
         }
         Ok(InboxId { index, serial })
+    }
+
+    /// The [id](queen_ids::CallTerms::id) of an inbox's call.
+    pub const fn call_of(&self, inbox: InboxId) -> u64 {
+        self.inboxes.first_call.wrapping_add(inbox.serial)
+    }
+
+    /// Has an inbox that was just opened remember where its request goes, because that has a deadline.
+    pub fn set_target_of_inbox(&mut self, inbox: InboxId, queue: &str, partition: &str) {
+        self.inboxes.slab[inbox.index].target = Some(([queue, partition].concat().into(), queue.len() as u16));
+        self.memory += (queue.len() + partition.len()) as u64;
+    }
+
+    /// Takes back the request of an open inbox if it has a deadline: at once if it is here, or else by a [`Notice`].
+    pub fn withdraw_request(&mut self, now_ms: Millis, inbox: InboxId) {
+        let Some(open) = self.inboxes.slab.get(inbox.index).filter(|open| open.serial == inbox.serial) else { return };
+        let (tenant, call) = (open.tenant, self.call_of(inbox));
+        if open.target.is_some()
+            && !self.withdraw(now_ms, tenant, call)
+            && let Some((names, queue_bytes)) = &self.inboxes.slab[inbox.index].target
+        {
+            let (queue, partition) = names.split_at(usize::from(*queue_bytes));
+            let kind = NoticeKind::Withdrawn { queue: queue.to_owned(), partition: partition.to_owned() };
+            self.notices.add(Notice { tenant, call, kind });
+        }
+    }
+
+    /// The inbox that is open at an address.
+    pub fn open_inbox_at(&self, tenant: TenantId, address: InboxAddress<'_>) -> Option<InboxId> {
+        self.inbox_at(tenant, address).map(|index| InboxId { index, serial: self.inboxes.slab[index].serial })
     }
 
     /// Has an inbox that was just opened remember the queue of its request.
@@ -130,7 +173,7 @@ impl Engine {
         let partition = contents.partition(place);
         let fresh = partition.cursors.iter().map(|cursor| cursor.next).fold(partition.floor, u64::max);
         for slot in (partition.lower_bound(fresh.max(*from))..partition.ring.len()).map(|at| &partition.ring[at]) {
-            if !slot.is_dead() && contents.chunks.reply_to(slot.span) == Some(inbox) {
+            if !slot.is_dead() && contents.chunks.request(slot.span).is_some_and(|(name, _)| name == inbox) {
                 return Some(true);
             }
             *from = slot.sequence + 1;
@@ -175,17 +218,28 @@ impl Engine {
         self.totals.late_replies += payloads.len() as u64;
     }
 
+    /// Counts replies that have found their inbox nowhere.
+    pub const fn count_late_replies(&mut self, replies: u64) {
+        self.totals.pushed += replies;
+        self.totals.late_replies += replies;
+    }
+
     /// Ends every open inbox without a reply, because the node stops.
-    pub(super) fn release_inboxes<S: Sink>(&mut self, sink: &mut S) {
+    pub fn release_inboxes<S: Sink>(&mut self, sink: &mut S) {
         for index in self.inboxes.indexes() {
-            self.end_inbox(index, sink);
+            self.release_inbox(index, sink);
         }
+    }
+
+    fn release_inbox<S: Sink>(&mut self, index: u32, sink: &mut S) {
+        self.withdraw_request(self.now_ms, InboxId { index, serial: self.inboxes.slab[index].serial });
+        self.end_inbox(index, sink);
     }
 
     pub(super) fn release_inboxes_of<S: Sink>(&mut self, tenant: TenantId, sink: &mut S) {
         for index in self.inboxes.indexes() {
             if self.inboxes.slab[index].tenant == tenant {
-                self.end_inbox(index, sink);
+                self.release_inbox(index, sink);
             }
         }
     }

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use queen_ids::NoReplyReason;
+
 use super::{Engine, MESSAGE_BYTES, StateTimer};
 use crate::partition::Partition;
 use crate::queue::Ready;
@@ -14,6 +16,11 @@ pub(super) enum Cause {
     Bounds,
     Ttl,
     Retry,
+    /// Its call has ended, by its deadline or before.
+    Deadline,
+    Withdrawn,
+    /// Its call would miss its deadline.
+    TooLate,
 }
 
 impl Engine {
@@ -24,7 +31,7 @@ impl Engine {
         for drops in [self.queues[queue].drops_mut(), &mut self.totals.dropped] {
             match cause {
                 Cause::Bounds => drops.bounds += messages,
-                Cause::Ttl => drops.ttl += messages,
+                Cause::Ttl | Cause::Deadline | Cause::Withdrawn | Cause::TooLate => drops.ttl += messages,
                 Cause::Retry => drops.retry += messages,
             }
         }
@@ -79,6 +86,7 @@ impl Engine {
     pub(super) fn free_payload(&mut self, queue: u32, place: u32, at: usize) {
         let (partition, chunks) = self.queues[queue].contents_mut().split(place);
         let slot = &mut partition.ring[at];
+        self.deadlines.remove(chunks.terms(slot.span), slot.sequence, &mut self.state_timers);
         let held_bytes = chunks.free(slot.span);
         slot.span.chunk = NONE;
         partition.dead += 1;
@@ -113,9 +121,19 @@ impl Engine {
     }
 
     /// Drops a counted message for every group that has not consumed it, leased or not. If another counted message may
-    /// be in front of it, the caller has to remove dead slots at once.
+    /// be in front of it, the caller has to remove dead slots at once, unless it is a call with a deadline.
     pub(super) fn drop_message(&mut self, queue: u32, place: u32, at: usize, cause: Cause) {
-        self.meter_drop(queue, place, at);
+        if !matches!(cause, Cause::Withdrawn) {
+            self.meter_drop(queue, place, at);
+        }
+        let partition = self.queues[queue].contents().partition(place);
+        if partition.ring[at].is_call() && partition.is_undelivered(&partition.ring[at]) {
+            match cause {
+                Cause::Bounds | Cause::Ttl => self.fail_call_at(queue, place, at, NoReplyReason::Dropped),
+                Cause::TooLate => self.fail_call_at(queue, place, at, NoReplyReason::TooLate),
+                Cause::Retry | Cause::Deadline | Cause::Withdrawn => {}
+            }
+        }
         let record = &mut self.queues[queue];
         let contents = record.contents.as_mut().expect("the queue has contents");
         let partition = contents.partition_mut(place);
@@ -227,6 +245,14 @@ impl Engine {
         for place in places {
             self.refresh_ready(queue, place, group);
         }
+    }
+
+    /// The partition that a pop of any partition takes from first. If it is the only one, it may have nothing.
+    pub(super) fn first_place(&mut self, queue: u32, group: u16) -> Option<u32> {
+        self.queues[queue].contents.as_mut()?.only().or_else(|| {
+            self.ensure_ready_set(queue, group);
+            Some(self.first_ready(queue, group)?.0)
+        })
     }
 
     /// The partition with the oldest message that is available to a group, and the sequence from which another may have one.

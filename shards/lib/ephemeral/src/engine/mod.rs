@@ -3,7 +3,7 @@
 //! There is a file for each kind of call: [`push`] (with [`trim`]), [`pop`] (with [`serve`] for parked pops),
 //! [`claims`] (written and lost answers, acks), [`inboxes`] (one-time inboxes of requests), [`admin`] (configure,
 //! reset, delete), [`take_out`] and [`put_in`] (a partition moves to another engine), [`parts`] (of sharded queues),
-//! [`tenants`] (their limits),
+//! [`tenants`] (their limits), [`deadlines`], [`workers`] and [`notices`] (of calls),
 //! [`time`] (timers), [`read`] (depth, listing, statistics). This file creates and removes the records that they share,
 //! and keeps the totals. [`idle`] keeps the lists of idle queues, and [`backlog_scan`] finds those with the oldest messages.
 
@@ -13,12 +13,14 @@ mod backlog_scan;
 mod check;
 mod claims;
 mod compact;
+mod deadlines;
 mod drain;
 mod groups;
 mod idle;
 mod inboxes;
 mod messages;
 mod meters;
+mod notices;
 mod parts;
 mod pop;
 mod push;
@@ -30,6 +32,7 @@ mod take_out;
 mod tenants;
 mod time;
 mod trim;
+mod workers;
 
 #[cfg(test)]
 mod tests;
@@ -41,12 +44,16 @@ use queen_ids::TenantId;
 
 use self::backlog_scan::FilledQueues;
 pub use self::backlog_scan::{BacklogScan, CountedQueue, Waiting};
+use self::deadlines::Deadlines;
 use self::inboxes::Inboxes;
 pub use self::meters::MeterScan;
 use self::meters::MeteredQueues;
+use self::notices::Notices;
+pub use self::notices::{Notice, NoticeKind};
 pub use self::put_in::{PutInError, PutInLimits};
 pub use self::read::DepthScan;
 pub use self::take_out::{DetachedPartition, PartitionRow, ScanPosition, UnparkedPop};
+pub(crate) use self::workers::Workers;
 use crate::Millis;
 use crate::delivery::{ClaimData, DeliveryEntry};
 use crate::leases::Leases;
@@ -91,6 +98,8 @@ enum StateTimer {
     Lease { queue: u32, partition: u32, group: u16 },
     /// The oldest message of a partition reaches its TTL.
     Ttl { queue: u32, partition: u32 },
+    /// A call with a deadline ends.
+    Deadline(u32),
     /// A group of the queue may have gone unpolled for too long.
     Groups { queue: u32 },
     /// A parked pop was cancelled while its window held others back. They could not be served then, because there was
@@ -123,6 +132,10 @@ pub struct Engine {
     leases: Leases,
     waiters: Waiters,
     inboxes: Inboxes,
+    deadlines: Deadlines,
+    notices: Notices,
+    /// Before that, no queue counts as without a worker.
+    workers_known_from_ms: Millis,
     state_timers: Wheel<StateTimer>,
     wait_timers: Wheel<WaitTimer>,
     /// Idle queues, longest idle first.
@@ -176,9 +189,12 @@ impl Engine {
             queues: Slab::new(),
             tenants: Tenants::new(hasher.clone()),
             leases: Leases::new(hasher.clone()),
+            inboxes: Inboxes::new(hasher.hash_one(config.boot_epoch)),
             hasher,
             waiters: Waiters::new(),
-            inboxes: Inboxes::new(),
+            deadlines: Deadlines::new(),
+            notices: Notices::default(),
+            workers_known_from_ms: 0,
             state_timers: Wheel::new(),
             wait_timers: Wheel::new(),
             idle: List::EMPTY,

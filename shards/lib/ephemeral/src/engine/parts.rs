@@ -156,10 +156,7 @@ impl Engine {
 
     /// When the first message that is available to a group was pushed.
     pub(super) fn first_push_us(&mut self, queue: u32, group: u16) -> Option<i64> {
-        let place = self.queues[queue].contents.as_mut()?.only().or_else(|| {
-            self.ensure_ready_set(queue, group);
-            Some(self.first_ready(queue, group)?.0)
-        })?;
+        let place = self.first_place(queue, group)?;
         let partition = self.queues[queue].contents().partition(place);
         Some(partition.ring[partition.find(partition.head(group)?)?].pushed_at.since_us(PushTime::at(0)))
     }

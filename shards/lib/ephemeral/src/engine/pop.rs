@@ -88,6 +88,7 @@ impl Engine {
         let queue = found.unwrap_or_else(|| self.create_queue(request.tenant, request.queue));
         let group = group.unwrap_or_else(|| self.create_group(queue, group_name));
         self.queues[queue].group_mut(group).last_pop_ms = now_ms;
+        self.refuse_late_calls(queue, group, request.partition);
         Ok((queue, group))
     }
 
@@ -141,7 +142,7 @@ impl Engine {
         claim.queue = queue;
         claim.group = group;
         claim.group_uid = self.queues[queue].group(group).uid;
-        claim.leased = !auto_ack;
+        (claim.leased, claim.is_in_doubt) = (!auto_ack, false);
         claim.runs.clear();
         let batch = batch as usize;
         match scope {
@@ -165,6 +166,7 @@ impl Engine {
         }
         self.totals.popped += self.entries.len() as u64;
         self.meter_delivery(queue);
+        self.note_workers(queue);
         Some(Claim(claim))
     }
 
@@ -199,7 +201,7 @@ impl Engine {
         let returned = returned.map(|&sequence| partition.find(sequence).expect("a returned message is live"));
         let next = returned.chain(partition.fresh_from(group)..partition.ring.len()).map(|at| &partition.ring[at]);
         let mut bytes = 0;
-        let fits = next.take(most).take_while(|slot| {
+        let fits = next.filter(|slot| !slot.is_dead()).take(most).take_while(|slot| {
             bytes += slot.span.payload_bytes();
             slot.sequence < until && bytes <= room_bytes
         });
@@ -253,19 +255,19 @@ impl Engine {
                 self.consume(queue, place, at);
             }
             self.entries.push(DeliveryEntry { sequence, span, pushed_at, partition: place, attempts });
-            claim.runs.push(Run { first: sequence, last: sequence, partition: place, attempts });
+            claim.runs.push(Run::of_one(sequence, place, attempts));
         }
     }
 
-    /// Takes messages that were never delivered to the group. They are consecutive live slots at the end of the ring.
+    /// Takes messages that were never delivered to the group. They are the live slots at the end of the ring.
     fn take_fresh(&mut self, queue: u32, place: u32, most: usize, until: u64, due_ms: Millis, claim: &mut ClaimData) {
         let record = &mut self.queues[queue];
         let (groups, tenant) = (record.group_count, record.tenant);
         let contents = record.contents_mut();
         let partition = contents.partition_mut(place);
         let from = partition.fresh_from(claim.group);
-        let to = partition.ring.len().min(from.saturating_add(most));
-        if from >= to || partition.ring[from].sequence >= until {
+        let to = partition.ring.len();
+        if from >= to || most == 0 || partition.ring[from].sequence >= until {
             return;
         }
         let cursor_at = partition.cursor_index(claim.group);
@@ -275,10 +277,12 @@ impl Engine {
         let (mut last, mut gone, mut gone_bytes, mut taken) = (first, 0, 0, 0_u64);
         for at in from..to {
             let slot = &mut ring[at];
-            if slot.sequence >= until {
+            if slot.sequence >= until || taken == most as u64 {
                 break;
             }
-            debug_assert!(!slot.is_dead(), "fresh slots are live");
+            if slot.is_dead() {
+                continue;
+            }
             last = slot.sequence;
             if claim.leased {
                 self.leases.insert(cursor, last, 1, due_ms);

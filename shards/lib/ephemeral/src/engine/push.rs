@@ -7,7 +7,7 @@ use super::{Engine, MESSAGE_BYTES, PARTITION_BYTES, QUEUE_BYTES};
 use crate::Millis;
 use crate::delivery::Sink;
 use crate::partition::{PushTime, Slot};
-use crate::payload::{PAYLOAD_MAX_BYTES, SharedPayloads, reply_to_bytes};
+use crate::payload::{PAYLOAD_MAX_BYTES, Request, SharedPayloads, reply_to_bytes};
 use crate::slab::NONE;
 use crate::types::{Policy, PushError};
 
@@ -76,10 +76,10 @@ impl Engine {
         queue: &str,
         partition: &str,
         payload: &[u8],
-        reply_to: &str,
+        request: Request<'_>,
         sink: &mut S,
     ) -> Result<(), PushError> {
-        let source = Source::Request { reply_to };
+        let source = Source::Request(request);
         self.append_and_serve(now_ms, tenant, queue, partition, [payload].into_iter(), source, sink)
     }
 
@@ -98,10 +98,14 @@ impl Engine {
         if payloads.len() == 0 {
             return Ok(());
         }
+        let request = source.request();
         let (found, place, plan) = loop {
             let found = self.find(tenant, queue);
             let place = found.and_then(|queue| self.find_partition(queue, partition));
-            let plan = self.plan(tenant, found, place, payloads.clone(), source.reply_to());
+            if request.is_some_and(|(_, terms)| terms.fails_fast) && !self.may_have_worker(found) {
+                return Err(PushError::NoWorker);
+            }
+            let plan = self.plan(tenant, found, place, payloads.clone(), request.map(|(inbox, _)| inbox));
             // Messages that pops are waiting for must neither be dropped, nor take the room of these.
             if let Some(queue) = found.filter(|_| !plan.as_ref().is_ok_and(|plan| !plan.trims)) {
                 if self.serve_more(queue, sink) {
@@ -221,22 +225,29 @@ impl Engine {
         payloads: impl Iterator<Item = &'p [u8]>,
         source: Source<'_>,
     ) {
-        let reply_to = source.reply_to();
+        let request = source.request();
         let pushed_at = PushTime::at(self.now_us);
-        let name_bytes = messages * reply_to_bytes(reply_to) as u64;
+        let name_bytes = messages * reply_to_bytes(request.map(|(inbox, _)| inbox)) as u64;
         let (partition, chunks) = self.queues[queue].contents_mut().split(place);
         partition.ring.reserve(messages as usize);
-        let sequences = self.sequences.take_above(messages)..;
+        let first = self.sequences.take_above(messages);
+        let sequences = first..;
         let add = |(sequence, span)| partition.ring.push_back(Slot { sequence, pushed_at, span, consumed: 0, pins: 0 });
         if let Source::Shared(shared) | Source::Overdue(shared) = source {
             sequences.zip(chunks.adopt(shared, messages as usize)).for_each(add);
         } else {
             chunks.size_next_chunk(bytes + name_bytes);
-            sequences.zip(payloads.map(|payload| chunks.insert(payload, reply_to))).for_each(add);
+            sequences.zip(payloads.map(|payload| chunks.insert(payload, request))).for_each(add);
         }
         let is_armed = partition.ttl_timer != NONE;
         self.count_in(queue, place, messages, bytes);
         self.memory += bytes + name_bytes + messages * MESSAGE_BYTES;
+        if let Some((_, terms)) = request {
+            self.queues[queue].workers.get_or_insert_default();
+            if terms.has_deadline {
+                self.add_deadline(queue, place, first, terms.id, pushed_at.end_of(terms));
+            }
+        }
         if !is_armed {
             // Otherwise the timer is armed for an older message.
             self.arm_ttl(queue, place);
@@ -248,17 +259,17 @@ impl Engine {
 #[derive(Clone, Copy)]
 enum Source<'a> {
     Push,
-    Request { reply_to: &'a str },
+    Request(Request<'a>),
     Shared(&'a SharedPayloads),
     Overdue(&'a SharedPayloads),
 }
 
 impl<'a> Source<'a> {
-    fn reply_to(self) -> Option<&'a str> {
+    fn request(self) -> Option<Request<'a>> {
         match self {
             Self::Push => None,
-            Self::Request { reply_to } => Some(reply_to),
-            Self::Shared(shared) | Self::Overdue(shared) => shared.inboxes().next()?,
+            Self::Request(request) => Some(request),
+            Self::Shared(shared) | Self::Overdue(shared) => shared.requests().next()?,
         }
     }
 }

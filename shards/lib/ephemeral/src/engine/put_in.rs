@@ -1,6 +1,7 @@
 //! Adopting a partition that another engine took out: the second half of a handover.
 
 use super::idle::Ceilings;
+use super::messages::Cause;
 use super::{Engine, GROUP_BYTES, PARTITION_BYTES, QUEUE_BYTES};
 use crate::Millis;
 use crate::delivery::Sink;
@@ -79,7 +80,11 @@ impl Engine {
         }
         let place = self.find_partition(queue, snapshot.partition());
         let place = place.unwrap_or_else(|| self.create_partition(queue, snapshot.partition()));
+        let (messages, has_calls) = (snapshot.messages().len(), snapshot.requests() > 0);
         self.unpack(queue, place, snapshot);
+        if has_calls {
+            self.adopt_calls(queue, place, messages, snapshot);
+        }
 
         let mut budget = usize::MAX;
         self.drop_expired(queue, place, &mut budget);
@@ -127,6 +132,20 @@ impl Engine {
         Ok(())
     }
 
+    /// Watches the deadlines among the first messages of a partition, which are a snapshot's, and drops those that have passed.
+    fn adopt_calls(&mut self, queue: u32, place: u32, messages: usize, snapshot: &PartitionSnapshot) {
+        self.queues[queue].workers.get_or_insert_default();
+        for at in 0..messages {
+            let contents = self.queues[queue].contents();
+            let Slot { sequence, pushed_at, span, .. } = contents.partition(place).ring[at];
+            let Some(terms) = contents.chunks.terms(span).filter(|terms| terms.has_deadline) else { continue };
+            match pushed_at.end_of(snapshot.terms_in_force(terms)) {
+                due_ms if due_ms > self.now_ms => self.add_deadline(queue, place, sequence, terms.id, due_ms),
+                _ => self.drop_call(queue, place, at, Cause::Deadline),
+            }
+        }
+    }
+
     /// Inserts the messages and sets the groups' positions.
     fn unpack(&mut self, queue: u32, place: u32, snapshot: &mut PartitionSnapshot) {
         let (payload_bytes, message_bytes) = (snapshot.payload_bytes(), snapshot.message_bytes());
@@ -152,7 +171,7 @@ impl Engine {
             chunks.adopt_spans(&shared, spans);
         } else {
             chunks.size_next_chunk(message_bytes);
-            spans.for_each(|span| *span = chunks.insert(shared.get(*span), shared.reply_to(*span)));
+            spans.for_each(|span| *span = chunks.insert(shared.get(*span), shared.request(*span)));
         }
         for group in snapshot.groups() {
             slots.iter_mut().take(group.fresh_from as usize).for_each(|slot| slot.consumed += 1);

@@ -4,7 +4,7 @@ use queen_ids::TenantId;
 
 use super::Engine;
 use crate::Millis;
-use crate::delivery::Sink;
+use crate::delivery::{Run, Sink};
 use crate::paged::Paged;
 use crate::parcel::{GroupPosition, PartitionSnapshot, Redelivery, Sizes, SnapshotBuilder, SnapshotMessages};
 use crate::partition::{Partition, Slot};
@@ -127,6 +127,7 @@ impl Engine {
         let Some(queue) = self.find(tenant, queue) else { return DetachedPartition::default() };
         let Some(place) = self.find_partition(queue, partition) else { return DetachedPartition::default() };
         let pops = self.unpark_all(queue, place);
+        self.drop_ended_calls(queue, Run { first: 0, last: u64::MAX - 1, partition: place, attempts: 0 }, false);
         let positions = self.positions(queue, place);
         self.clear_cursors(queue, place);
         let messages = self.take_messages(queue, place);
@@ -239,7 +240,7 @@ impl Engine {
             let (ours, theirs) = (run[0].span.chunk, sharing.add(chunks, run[0].span).chunk);
             let (mut freed, mut freed_bytes) = (0, 0);
             for slot in run {
-                let (payload_bytes, reply_to) = (slot.span.payload_bytes(), chunks.reply_to(slot.span));
+                let (payload_bytes, (reply_to, terms)) = (slot.span.payload_bytes(), chunks.request(slot.span).unzip());
                 if !slot.is_spent(groups) {
                     sizes.add(payload_bytes, reply_to);
                 }
@@ -247,6 +248,7 @@ impl Engine {
                 if slot.pins > 0 && groups > 0 {
                     partition.ring.push_back(Slot { consumed: groups, ..*slot });
                 } else {
+                    self.deadlines.remove(terms, slot.sequence, &mut self.state_timers);
                     (freed, freed_bytes) = (freed + 1, freed_bytes + payload_bytes + reply_to_bytes(reply_to) as u64);
                 }
                 slot.span.chunk = theirs;

@@ -4,7 +4,7 @@
 use super::messages::Cause;
 use super::{Engine, StateTimer, WaitTimer};
 use crate::Millis;
-use crate::delivery::Sink;
+use crate::delivery::{Run, Sink};
 use crate::slab::NONE;
 
 /// Parked pops to serve: queue, partition, group. The group [`ANY`] stands for all pops of the queue.
@@ -93,6 +93,12 @@ impl Engine {
                     targets.push((queue, NONE, ANY));
                 }
             }
+            StateTimer::Deadline(index) => {
+                let queue = self.on_deadline_timer(index);
+                if self.limits(queue).window.is_some() {
+                    targets.push((queue, NONE, ANY));
+                }
+            }
             StateTimer::Groups { queue } => self.remove_idle_groups(queue, left),
             StateTimer::Compact { queue } => {
                 *left = 0;
@@ -133,6 +139,7 @@ impl Engine {
             self.memory -= super::LEASE_BYTES;
             if attempts < limits.retry_limit {
                 cursor.returned.insert(sequence, attempts);
+                self.drop_ended_calls(queue, Run::of_one(sequence, place, attempts), false);
             } else {
                 let at = partition.find(sequence).expect("a leased message is live");
                 self.drop_exhausted(queue, place, at, group);

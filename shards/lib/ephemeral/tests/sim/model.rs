@@ -766,7 +766,7 @@ impl Model {
 
 /// Bytes that the name of a message's inbox takes in memory.
 pub fn reply_to_bytes(reply_to: Option<&str>) -> u64 {
-    reply_to.map_or(0, |name| NAME_LENGTH_BYTES + name.len() as u64)
+    reply_to.map_or(0, |name| NAME_LENGTH_BYTES + queen_ids::CallTerms::BYTES as u64 + name.len() as u64)
 }
 
 /// The number of partitions.

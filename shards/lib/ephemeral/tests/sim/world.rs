@@ -596,7 +596,15 @@ impl World {
         let reply_to = name.unwrap_or(&generated);
         let name = name.map(str::to_owned);
         self.model.inboxes.push(Inbox { id, tenant: key.0, name, waiter, deadline_ms: now_ms + wait_ms });
-        let answer = self.engine.push_request(now_ms, tenant, queue, NAMES[partition], &payload, reply_to, outcome);
+        let answer = self.engine.push_request(
+            now_ms,
+            tenant,
+            queue,
+            NAMES[partition],
+            &payload,
+            (reply_to, Default::default()),
+            outcome,
+        );
         let engine = &self.engine;
         let exists = |key| exists(engine, key);
         assert_eq!(answer, self.model.push(key, partition, &[payload], Some(reply_to), &exists));

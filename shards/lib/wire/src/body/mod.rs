@@ -29,7 +29,7 @@ pub use control::{DurableLimits, Grant, parse_durable_limits, parse_grant, parse
 pub use error::BodyError;
 pub use exchange::{ExchangeBody, ExchangePush, parse_exchange};
 pub use features::{FeatureChange, parse_features};
-pub use push::{PushBody, Span, parse_push};
+pub use push::{PushBody, Span, missing_payload, parse_push};
 pub use request::{RequestBody, parse_request};
 pub use requests::{RequestsBody, parse_requests};
 

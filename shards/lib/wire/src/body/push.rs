@@ -1,11 +1,16 @@
-//! The body of a push: `{"queue": …, "partition"?: …, "messages": [{"payload": …}, …]}`.
+//! The body of a push: `{"queue": …, "partition"?: …, "messages": [{"payload": …, "headers"?: …}, …]}`. A reply may have an
+//! `error` in place of its payload.
 
 use std::borrow::Cow;
 use std::ops::Range;
 
+use queen_ids::NoReplyReason;
+
 use super::fields::{self, required};
 use super::{BodyError, Context};
-use crate::json::{JsonError, Scanner};
+use crate::headers::Headers;
+use crate::json::{JsonError, RawString, Scanner};
+use crate::peer::Purpose;
 
 /// The partition of a push without a `partition`.
 pub(super) const DEFAULT_PARTITION: &str = "Default";
@@ -40,6 +45,17 @@ pub struct PushBody<'a> {
     pub queue: Cow<'a, str>,
     /// The partition's name: `Default` if the body names none.
     pub partition: Cow<'a, str>,
+    /// The messages that have headers, by their indexes.
+    pub headers: Vec<(usize, Headers<'a>)>,
+    /// The index of the first message that is an error, and what kind of error. Its span is that of the error.
+    pub error: Option<(usize, Purpose)>,
+}
+
+/// What the messages of a push have beside their payloads.
+#[derive(Default)]
+struct Extras<'a> {
+    headers: Vec<(usize, Headers<'a>)>,
+    error: Option<(usize, Purpose)>,
 }
 
 /// Reads the body of a push. `spans` is cleared and then holds a span per message, in order.
@@ -60,14 +76,15 @@ pub(super) fn read_push<'a>(
     spans: &mut Vec<Span>,
 ) -> Result<Result<PushBody<'a>, BodyError>, JsonError> {
     let (mut queue, mut partition, mut messages) = (Ok(None), Ok(None), Ok(None));
-    let before = spans.len();
+    let (before, mut extras) = (spans.len(), Extras::default());
     fields::match_members!(scanner, depth_max, |field| {
         "queue" => queue = fields::name(scanner, field, depth_max)?,
         "partition" => partition = fields::name(scanner, field, depth_max)?,
         "messages" => {
             spans.truncate(before);
+            extras = Extras::default();
             messages = fields::list(scanner, field, depth_max, |scanner, index| {
-                message(scanner, index, depth_max, spans)
+                message(scanner, index, depth_max, spans, &mut extras)
             })?;
         },
     })?;
@@ -75,28 +92,68 @@ pub(super) fn read_push<'a>(
         let queue = required(queue, "queue", "a string")?;
         let partition = partition?.unwrap_or(Cow::Borrowed(DEFAULT_PARTITION));
         required(messages, "messages", "an array of objects")?;
-        Ok(PushBody { queue, partition })
+        Ok(PushBody { queue, partition, headers: extras.headers, error: extras.error })
     })())
 }
 
-fn message(
-    scanner: &mut Scanner<'_>,
+fn message<'a>(
+    scanner: &mut Scanner<'a>,
     index: usize,
     depth_max: u32,
     spans: &mut Vec<Span>,
+    extras: &mut Extras<'a>,
 ) -> Result<Result<(), BodyError>, JsonError> {
-    let mut payload = None;
-    fields::match_members!(scanner, depth_max, |field| {
+    let (mut payload, mut error, mut headers) = (None, None, Headers::default());
+    fields::match_members!(scanner, depth_max, |field, key| {
         "payload" => payload = Some(scanner.value(depth_max)?),
+        "headers" => headers = Headers::read(scanner, key, depth_max)?,
+        "error" => error = Some((key, scanner.value(depth_max)?)),
     })?;
-    Ok(match payload {
-        Some(span) => {
-            spans.push(span.into());
-            Ok(())
+    let span = match (payload, error) {
+        (Some(span), error) => {
+            error.inspect(|(key, _)| scanner.note_ignored(*key));
+            span
         }
-        None => {
-            Err(BodyError::Missing { field: format!("messages[{index}].payload").into(), expected: "any JSON value" })
+        (None, Some((_, span))) => {
+            let Some(purpose) = kind_of_error(scanner.text(span.clone())) else {
+                let expected = "an object with a `code` that is not empty and an optional `message`, both strings";
+                return Ok(Err(BodyError::wrong(format!("messages[{index}].error"), expected)));
+            };
+            extras.error.get_or_insert((index, purpose));
+            span
         }
+        (None, None) => return Ok(Err(missing_payload(index))),
+    };
+    spans.push(span.into());
+    if !headers.is_empty() {
+        extras.headers.push((index, headers));
+    }
+    Ok(Ok(()))
+}
+
+/// The error for a message without a payload.
+#[must_use]
+pub fn missing_payload(index: usize) -> BodyError {
+    BodyError::Missing { field: format!("messages[{index}].payload").into(), expected: "any JSON value" }
+}
+
+/// `None` unless the JSON text is a worker's error. Two codes stand for reasons.
+fn kind_of_error(json: &str) -> Option<Purpose> {
+    let mut scanner = Scanner::new(json.as_bytes()).ok().filter(|_| json.starts_with('{'))?;
+    let (mut code, mut is_valid) = (None, true);
+    let read = scanner.members(|scanner, key| {
+        let value = scanner.value(u32::MAX)?;
+        let text = scanner.text(value);
+        if key.is("code") {
+            code = RawString::of(text).and_then(|code| code.decode().ok());
+        }
+        is_valid &= !key.is("message") || text == "null" || text.starts_with('"');
+        Ok(())
+    });
+    let code = code.filter(|code| read.is_ok() && is_valid && !code.is_empty())?;
+    Some(match NoReplyReason::from_word(&code) {
+        Some(reason @ (NoReplyReason::HandlerFailed | NoReplyReason::ReplyRefused)) => Purpose::Failure(reason, None),
+        _ => Purpose::WorkerError,
     })
 }
 

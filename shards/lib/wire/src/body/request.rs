@@ -1,10 +1,12 @@
-//! The body of a request: `{"queue": …, "partition"?: …, "payload": …, "timeout"?: …, "replyTo"?: …}`.
+//! The body of a request: `{"queue": …, "partition"?: …, "payload": …, "timeout"?: …, "replyTo"?: …}`, and
+//! optionally `deadline`, `failFast` and `headers`.
 
 use std::borrow::Cow;
 
 use super::fields::{self, Member, Minimum, required};
 use super::push::{DEFAULT_PARTITION, Span};
 use super::{BodyError, Context};
+use crate::headers::Headers;
 use crate::json::{JsonError, RawString, Scanner};
 use crate::target::effective_timeout_ms;
 
@@ -19,6 +21,12 @@ pub struct RequestBody<'a> {
     pub payload: Span,
     /// How long to wait, in milliseconds: 1 to [`TIMEOUT_MAX_MS`](crate::target::TIMEOUT_MAX_MS).
     pub timeout_ms: u64,
+    /// Whether the body has a `deadline`. The wait is then that or the `timeout`, whichever is shorter.
+    pub has_deadline: bool,
+    /// Whether to refuse it if the queue has no worker.
+    pub fails_fast: bool,
+    /// The message's headers.
+    pub headers: Headers<'a>,
     /// The inbox that the requester chose. Whether it is the name of an inbox is not checked here.
     pub reply_to: Option<Cow<'a, str>>,
 }
@@ -44,11 +52,22 @@ pub(super) struct RequestMembers<'a> {
     partition: Member<Cow<'a, str>>,
     payload: Option<Span>,
     timeout_ms: Member<u64>,
+    deadline_ms: Member<u64>,
+    fails_fast: Member<bool>,
+    headers: Headers<'a>,
 }
 
 impl<'a> RequestMembers<'a> {
     pub(super) fn new() -> Self {
-        Self { queue: Ok(None), partition: Ok(None), payload: None, timeout_ms: Ok(None) }
+        Self {
+            queue: Ok(None),
+            partition: Ok(None),
+            payload: None,
+            timeout_ms: Ok(None),
+            deadline_ms: Ok(None),
+            fails_fast: Ok(None),
+            headers: Headers::default(),
+        }
     }
 
     /// Reads the value of a member. Returns false if it is none of these.
@@ -64,6 +83,12 @@ impl<'a> RequestMembers<'a> {
             self.payload = Some(scanner.value(depth_max)?.into());
         } else if key.is("timeout") {
             self.timeout_ms = fields::integer(scanner, "timeout", depth_max, Minimum::One)?;
+        } else if key.is("deadline") {
+            self.deadline_ms = fields::integer(scanner, "deadline", depth_max, Minimum::One)?;
+        } else if key.is("failFast") {
+            self.fails_fast = fields::boolean(scanner, "failFast", depth_max)?;
+        } else if key.is("headers") {
+            self.headers = Headers::read(scanner, key, depth_max)?;
         } else if key.is("partition") {
             self.partition = fields::name(scanner, "partition", depth_max)?;
         } else {
@@ -77,7 +102,10 @@ impl<'a> RequestMembers<'a> {
             queue: required(self.queue, "queue", "a string")?,
             partition: self.partition?.unwrap_or(Cow::Borrowed(DEFAULT_PARTITION)),
             payload: required(Ok(self.payload), "payload", "any JSON value")?,
-            timeout_ms: effective_timeout_ms(self.timeout_ms?),
+            has_deadline: matches!(self.deadline_ms, Ok(Some(_))),
+            timeout_ms: effective_timeout_ms(self.timeout_ms?.into_iter().chain(self.deadline_ms?).min()),
+            fails_fast: self.fails_fast?.unwrap_or(false),
+            headers: self.headers,
             reply_to: None,
         })
     }

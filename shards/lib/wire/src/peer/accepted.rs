@@ -330,6 +330,7 @@ impl AnswerError {
                 code: "payload_too_large".to_owned(),
                 message: "The response is larger than nodes may send each other; ask for fewer messages".to_owned(),
                 retry_after_s: None,
+                detail: String::new(),
             },
             Self::Full | Self::Gone => Refusal::overloaded("Too many responses are queued on the way from the owner"),
         }

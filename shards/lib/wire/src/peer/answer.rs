@@ -81,6 +81,8 @@ pub struct Refusal {
     pub message: String,
     /// The seconds after which a retry makes sense; `None` if it does not.
     pub retry_after_s: Option<u32>,
+    /// The reason of `no_reply`, or the JSON of `worker_error`. Otherwise it is empty, as it is from an older node.
+    pub detail: String,
 }
 
 const PUSHED: u8 = 1;
@@ -111,14 +113,19 @@ fn read_outcome(reader: &mut Reader<'_>) -> Result<AckOutcome, FieldError> {
 impl Refusal {
     /// The node or this connection is overloaded.
     pub(super) fn overloaded(what: &str) -> Self {
-        Self { code: "overloaded".to_owned(), message: format!("{what}; try again"), retry_after_s: Some(1) }
+        Self {
+            code: "overloaded".to_owned(),
+            message: format!("{what}; try again"),
+            retry_after_s: Some(1),
+            detail: String::new(),
+        }
     }
 
     /// A kind of request that this node does not know.
     #[must_use]
     pub fn unsupported() -> Self {
         let message = "The node that owns this runs an older version, which does not know this request";
-        Self { code: UNSUPPORTED.to_owned(), message: message.to_owned(), retry_after_s: None }
+        Self { code: UNSUPPORTED.to_owned(), message: message.to_owned(), retry_after_s: None, detail: String::new() }
     }
 }
 
@@ -140,6 +147,7 @@ impl Answer {
                 code: reader.text(CODE_BYTES_MAX)?,
                 message: reader.text(REFUSAL_BYTES_MAX)?,
                 retry_after_s: reader.optional(Reader::u32)?,
+                detail: reader.text(usize::MAX).unwrap_or_default(),
             }),
             MOVED => Self::Moved { owner: reader.text(SERVER_ID_BYTES_MAX)? },
             CANCELLED => Self::Cancelled,
@@ -184,6 +192,9 @@ impl Answer {
                 writer.text(&refusal.code, CODE_BYTES_MAX);
                 writer.text(message, REFUSAL_BYTES_MAX);
                 writer.optional(refusal.retry_after_s, Writer::u32);
+                if !refusal.detail.is_empty() {
+                    writer.text(&refusal.detail, usize::MAX);
+                }
             }
             Self::Moved { owner } => {
                 writer.u8(MOVED);

@@ -9,6 +9,7 @@ use super::{
     codec::{FieldError, Reader, Writer},
     declaration::Declaration,
     handover::Chunk,
+    purpose::Purpose,
 };
 use crate::{body::ITEMS_MAX, name::NAME_BYTES_MAX};
 
@@ -116,6 +117,8 @@ pub struct Push {
     /// The inbox for the reply, if the push is a request with one message. Without a message, the push asks whether the
     /// partition has an undelivered request with this inbox, and is answered with 1 or 0.
     pub reply_to: Option<String>,
+    /// What it is for.
+    pub purpose: Purpose,
 }
 
 /// A pop.
@@ -152,6 +155,10 @@ pub struct RequestReply {
     pub wait_ms: u64,
     /// A hash of the requester's user name. 0 without users, and from older nodes. It is left out then.
     pub requester: u64,
+    /// Whether the wait is a deadline. An older node ignores this.
+    pub has_deadline: bool,
+    /// Whether it is refused if its queue has no worker. An older node ignores this too.
+    pub fails_fast: bool,
 }
 
 /// The acks of one call.
@@ -183,6 +190,8 @@ const KNOWS: u8 = 14;
 /// A push that only asks about a request. An older node would store an empty message, so it is a kind of its own.
 const FIND_REQUEST: u8 = 15;
 const REPORT: u8 = 16;
+/// A push with news of a call, which an older node must not take for a reply.
+const NOTICE: u8 = 17;
 
 fn name(reader: &mut Reader<'_>) -> Result<String, FieldError> {
     reader.text(NAME_BYTES_MAX)
@@ -211,10 +220,39 @@ impl Ask {
         }
     }
 
+    /// For how long its client waits for messages or for a reply.
+    #[must_use]
+    pub fn wait_ms(&self) -> Option<u64> {
+        match self {
+            Self::Pop(Pop { wait_ms, .. }) | Self::Request(RequestReply { wait_ms, .. }) => Some(*wait_ms),
+            Self::Push(Push { purpose: Purpose::Call(terms), .. }) => Some(terms.wait_ms.into()),
+            _ => None,
+        }
+    }
+
+    /// Lets that wait last for at most so long.
+    pub fn shorten_wait(&mut self, left_ms: u64) {
+        match self {
+            Self::Pop(Pop { wait_ms, .. }) | Self::Request(RequestReply { wait_ms, .. }) => {
+                *wait_ms = left_ms.min(*wait_ms)
+            }
+            Self::Push(Push { purpose: Purpose::Call(terms), .. }) => {
+                terms.wait_ms = left_ms.min(terms.wait_ms.into()) as u32
+            }
+            _ => {}
+        }
+    }
+
     /// Reads a request; `None` if its kind is unknown.
     pub(super) fn read(reader: &mut Reader<'_>) -> Result<Option<Self>, FieldError> {
         Ok(Some(match reader.u8()? {
-            PUSH | FIND_REQUEST => Self::Push(Push::read(reader)?),
+            kind @ (PUSH | FIND_REQUEST | NOTICE) => {
+                let push = Push::read(reader)?;
+                match Purpose::read(reader)?.filter(|purpose| purpose.is_notice() == (kind == NOTICE)) {
+                    None if kind == NOTICE => return Ok(None),
+                    purpose => Self::Push(Push { purpose: purpose.unwrap_or_default(), ..push }),
+                }
+            }
             POP => Self::Pop(Pop {
                 queue: name(reader)?,
                 partition: optional_name(reader)?,
@@ -231,6 +269,8 @@ impl Ask {
                 reply_to: name(reader)?,
                 wait_ms: reader.u64()?,
                 requester: reader.u64().unwrap_or(0),
+                has_deadline: reader.bool().unwrap_or(false),
+                fails_fast: reader.bool().unwrap_or(false),
             }),
             kind @ (ACK | ACK_WITH_UNREAD) => Self::Ack(Ack::read(reader, kind == ACK_WITH_UNREAD)?),
             RESET => Self::Reset { queue: name(reader)? },
@@ -268,8 +308,10 @@ impl Ask {
                 writer.bytes(&request.payload, usize::MAX);
                 put_names(writer, &[&request.reply_to]);
                 writer.u64(request.wait_ms);
-                if request.requester != 0 {
+                if request.requester != 0 || request.has_deadline || request.fails_fast {
                     writer.u64(request.requester);
+                    writer.bool(request.has_deadline);
+                    writer.bool(request.fails_fast);
                 }
             }
             Self::Ack(ack) => ack.write(writer),
@@ -343,6 +385,7 @@ impl Push {
             reply_to: optional_name(reader)?,
             ends: reader.list(ITEMS_MAX, 4, Reader::u32)?,
             bytes: reader.bytes(usize::MAX)?.to_vec(),
+            purpose: Purpose::Plain,
         };
         if push.ends_fit() { Ok(push) } else { Err(FieldError::Value) }
     }
@@ -352,11 +395,13 @@ impl Push {
             writer.fail(FieldError::Value);
         }
         let only_asks = self.ends.is_empty() && self.reply_to.as_ref().is_some_and(|inbox| !inbox.is_empty());
-        writer.u8(if only_asks { FIND_REQUEST } else { PUSH });
+        let kind = if only_asks { FIND_REQUEST } else { PUSH };
+        writer.u8(if self.purpose.is_notice() { NOTICE } else { kind });
         put_names(writer, &[&self.queue, &self.partition]);
         put_optional_name(writer, self.reply_to.as_deref());
         writer.list(&self.ends, ITEMS_MAX, |writer, &end| writer.u32(end));
         writer.bytes(&self.bytes, usize::MAX);
+        self.purpose.write(writer);
     }
 }
 

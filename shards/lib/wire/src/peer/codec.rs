@@ -37,7 +37,7 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], FieldError> {
+    pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], FieldError> {
         let (taken, rest) = self.0.split_first_chunk().ok_or(FieldError::Short)?;
         self.0 = rest;
         Ok(*taken)
@@ -147,6 +147,10 @@ impl Writer {
 
     pub(super) fn bool(&mut self, value: bool) {
         self.u8(value.into());
+    }
+
+    pub(super) fn array<const N: usize>(&mut self, bytes: [u8; N]) {
+        self.out.extend_from_slice(&bytes);
     }
 
     pub(super) fn tenant(&mut self, tenant: TenantId) {

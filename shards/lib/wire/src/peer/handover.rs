@@ -21,18 +21,24 @@ pub struct Chunk {
     pub partition: String,
     /// The contents, at most [`CHUNK_BYTES_MAX`] bytes.
     pub bytes: Vec<u8>,
+    /// How many of them, at their end, go into a field that older nodes skip.
+    pub later_bytes: usize,
 }
 
 impl Chunk {
     pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, FieldError> {
-        Ok(Self {
+        let mut chunk = Self {
             transfer: reader.u64()?,
             index: reader.u32()?,
             last: reader.bool()?,
             queue: reader.text(NAME_BYTES_MAX)?,
             partition: reader.text(NAME_BYTES_MAX)?,
             bytes: reader.bytes(CHUNK_BYTES_MAX)?.to_vec(),
-        })
+            later_bytes: 0,
+        };
+        let later = reader.bytes(CHUNK_BYTES_MAX - chunk.bytes.len()).unwrap_or_default();
+        chunk.bytes.extend_from_slice(later);
+        Ok(Self { later_bytes: later.len(), ..chunk })
     }
 
     pub(super) fn write(&self, writer: &mut Writer) {
@@ -41,6 +47,10 @@ impl Chunk {
         writer.bool(self.last);
         writer.text(&self.queue, NAME_BYTES_MAX);
         writer.text(&self.partition, NAME_BYTES_MAX);
-        writer.bytes(&self.bytes, CHUNK_BYTES_MAX);
+        let (known, later) = self.bytes.split_at(self.bytes.len().saturating_sub(self.later_bytes));
+        writer.bytes(known, CHUNK_BYTES_MAX);
+        if !later.is_empty() {
+            writer.bytes(later, CHUNK_BYTES_MAX.saturating_sub(known.len()));
+        }
     }
 }

@@ -36,6 +36,7 @@ mod frame;
 mod handover;
 mod legacy;
 mod link;
+mod purpose;
 mod share;
 
 pub use accepted::{Accepted, AcceptedEvent, AnswerError, PendingWork};
@@ -47,5 +48,6 @@ pub use dialing::{Dialing, DialingEvent, SendError, SendFailure};
 pub use frame::Frame;
 pub use handover::{CHUNK_BYTES_MAX, Chunk};
 pub use link::{LABEL, Limits, PART_BYTES, PeerError, Read};
+pub use purpose::Purpose;
 pub use queen_ids::{AckOutcome, AckStatus};
 pub use share::{DEPTH_ROWS_MAX, DepthShare, QUEUES_MAX, QueueLimits, QueueShare};

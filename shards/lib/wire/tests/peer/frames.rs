@@ -5,7 +5,7 @@ use queen_wire::{
     name::NAME_BYTES_MAX,
     peer::{
         Ack, AckStatus, Answer, Ask, CHUNK_BYTES_MAX, Chunk, DeclarationState, FieldError, Frame, MESSAGE_ID_BYTES_MAX,
-        OPTIONS_BYTES_MAX, Push, REFUSAL_BYTES_MAX, Refusal,
+        OPTIONS_BYTES_MAX, Purpose, Push, REFUSAL_BYTES_MAX, Refusal,
     },
 };
 
@@ -101,7 +101,15 @@ fn fields_that_the_other_end_could_not_read_are_not_written() {
     let ack = |acks| Ask::Ack(Ack { queue: text("q"), group: None, acks });
     assert_eq!(render(ack(vec![("i".repeat(MESSAGE_ID_BYTES_MAX + 1), AckStatus::Retry)])), Err(FieldError::TooLong));
     assert_eq!(render(ack(vec![(text("i"), AckStatus::Retry); 10_001])), Err(FieldError::TooLong));
-    let chunk = |bytes| Chunk { transfer: 1, index: 0, last: false, queue: text("q"), partition: text("p"), bytes };
+    let chunk = |bytes| Chunk {
+        transfer: 1,
+        index: 0,
+        last: false,
+        queue: text("q"),
+        partition: text("p"),
+        bytes,
+        later_bytes: 0,
+    };
     assert!(render(Ask::Chunk(chunk(vec![0; CHUNK_BYTES_MAX]))).is_ok());
     assert_eq!(render(Ask::Chunk(chunk(vec![0; CHUNK_BYTES_MAX + 1]))), Err(FieldError::TooLong));
     let answer = Answer::Moved { owner: "n".repeat(SERVER_ID_BYTES_MAX + 1) };
@@ -112,7 +120,7 @@ fn fields_that_the_other_end_could_not_read_are_not_written() {
 fn the_ends_of_a_push_are_in_order_and_within_its_bytes() {
     let push = |ends: &[u32]| {
         let (queue, partition, bytes) = (text("q"), text("p"), b"abcd".to_vec());
-        Push { queue, partition, bytes, ends: ends.to_vec(), reply_to: None }
+        Push { queue, partition, bytes, ends: ends.to_vec(), reply_to: None, purpose: Purpose::Plain }
     };
     assert_eq!(push(&[1, 1, 4]).payloads().collect::<Vec<_>>(), [&b"a"[..], b"", b"bcd"]);
     for ends in [&[2, 1, 4][..], &[1, 3], &[1, 5], &[]] {
@@ -129,7 +137,9 @@ fn the_ends_of_a_push_are_in_order_and_within_its_bytes() {
 #[test]
 fn the_message_of_a_refusal_is_truncated_between_characters() {
     let message = "é".repeat(REFUSAL_BYTES_MAX);
-    let refusal = |message| Answer::Refused(Refusal { code: text("queue_full"), message, retry_after_s: None });
+    let refusal = |message| {
+        Answer::Refused(Refusal { code: text("queue_full"), message, retry_after_s: None, detail: String::new() })
+    };
     let (tag, payload) = Frame::Answer { id: 1, answer: refusal(message) }.render().expect("a frame");
     let answer = refusal("é".repeat(REFUSAL_BYTES_MAX / 2));
     assert_eq!(Frame::parse(tag, &payload), Ok(Some(Frame::Answer { id: 1, answer })));

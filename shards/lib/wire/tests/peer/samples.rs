@@ -2,8 +2,8 @@
 
 use queen_ids::{QueueKey, TenantId};
 use queen_wire::peer::{
-    Ack, AckOutcome, AckStatus, Answer, Ask, Chunk, Declaration, DeclarationState, DepthShare, Frame, Pop, Push,
-    QueueLimits, QueueShare, Refusal, Request, RequestReply,
+    Ack, AckOutcome, AckStatus, Answer, Ask, Chunk, Declaration, DeclarationState, DepthShare, Frame, Pop, Purpose,
+    Push, QueueLimits, QueueShare, Refusal, Request, RequestReply,
 };
 
 pub fn text(text: &str) -> String {
@@ -21,6 +21,7 @@ pub fn push(payload: &[u8]) -> Request {
         bytes: payload.to_vec(),
         ends: vec![payload.len() as u32],
         reply_to: None,
+        purpose: Purpose::Plain,
     }))
 }
 
@@ -43,8 +44,16 @@ pub fn asks() -> Vec<Ask> {
             bytes: b"{}[1]\"\"".to_vec(),
             ends: vec![2, 5, 5, 7],
             reply_to: Some(text("_inbox.1.2.3.4")),
+            purpose: Purpose::Plain,
         }),
-        Ask::Push(Push { queue: text("é"), partition: text(""), bytes: Vec::new(), ends: Vec::new(), reply_to: None }),
+        Ask::Push(Push {
+            queue: text("é"),
+            partition: text(""),
+            bytes: Vec::new(),
+            ends: Vec::new(),
+            reply_to: None,
+            purpose: Purpose::Plain,
+        }),
         pop(30_000).ask,
         Ask::Pop(Pop {
             queue: text("q"),
@@ -62,6 +71,8 @@ pub fn asks() -> Vec<Ask> {
             reply_to: text("_inbox.1.2.3.4"),
             wait_ms: 5_000,
             requester: 0,
+            has_deadline: false,
+            fails_fast: false,
         }),
         Ask::Ack(Ack {
             queue: text("q"),
@@ -82,6 +93,7 @@ pub fn asks() -> Vec<Ask> {
             queue: text("q"),
             partition: text("p"),
             bytes: vec![0xff; 40],
+            later_bytes: 0,
         }),
         Ask::Inquire { queue: text("q"), partition: text("p") },
         Ask::Knows { feature: text("timers") },
@@ -98,8 +110,18 @@ pub fn answers() -> Vec<Answer> {
         Answer::Popped { messages: b"1,2".to_vec(), has_claim: true },
         Answer::Replied(b"{}".to_vec()),
         Answer::Acked(vec![(text("e:1:p:7"), AckOutcome::Acked), (text("e:1:p:8"), AckOutcome::Stale)]),
-        Answer::Refused(Refusal { code: text("queue_full"), message: text("Queue \"q\""), retry_after_s: None }),
-        Answer::Refused(Refusal { code: text("overloaded"), message: text(""), retry_after_s: Some(1) }),
+        Answer::Refused(Refusal {
+            code: text("queue_full"),
+            message: text("Queue \"q\""),
+            retry_after_s: None,
+            detail: String::new(),
+        }),
+        Answer::Refused(Refusal {
+            code: text("overloaded"),
+            message: text(""),
+            retry_after_s: Some(1),
+            detail: String::new(),
+        }),
         Answer::Moved { owner: text("node-2") },
         Answer::Cancelled,
         Answer::Dropped { existed: true, messages: 12 },

@@ -286,7 +286,7 @@ fn returning_a_leased_claim_after_the_move_has_no_effect() {
 fn a_request_keeps_the_inbox_of_its_reply() {
     let (mut from, mut to) = (bench(), bench());
     let (engine, sink) = (&mut from.engine, &mut from.sink);
-    engine.push_request(1000, TENANT, "q", "Default", b"ask", "_inbox.mine", sink).expect("room");
+    engine.push_request(1000, TENANT, "q", "Default", b"ask", ("_inbox.mine", Default::default()), sink).expect("room");
     let parcel = from.take_snapshot();
     assert_eq!(parcel.messages().next().expect("one").reply_to, Some("_inbox.mine"));
     to.put_in(&parcel);

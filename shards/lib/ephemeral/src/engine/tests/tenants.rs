@@ -126,7 +126,15 @@ fn a_tenants_limit_of_queues_applies_to_every_call() {
     assert_eq!(bench.push_as(ONE, "s", "Default", &["a"]), Err(PushError::TenantQueues));
     assert_eq!(bench.touch(ONE, "s"), Err(PopError::TenantQueues));
     assert_eq!(bench.declare(ONE, "s", QueueOptions::default()), Err(ConfigureError::TenantQueues));
-    let request = bench.engine.push_request(bench.now_ms, ONE, "s", "Default", b"a", "inbox", &mut bench.sink);
+    let request = bench.engine.push_request(
+        bench.now_ms,
+        ONE,
+        "s",
+        "Default",
+        b"a",
+        ("inbox", Default::default()),
+        &mut bench.sink,
+    );
     assert_eq!(request, Err(PushError::TenantQueues));
     assert!(!bench.has(ONE, "s"));
     // Existing queues work as before.

@@ -1,0 +1,104 @@
+"""Deadlines, reasons and workers' errors in clients/python."""
+
+import asyncio
+import random
+import time
+
+import pytest
+from call_sites import brokers, wait_for_members
+from conftest import eventually_async, eventually_awaited
+from own_client import LONG_S, echo, failure, patient, running, started
+from queen_client import WorkerError, current_call
+
+
+async def test_a_caller_learns_at_once_how_a_handler_has_failed(tmp_path):
+    def handler(kind):
+        if kind == "own":
+            raise WorkerError("no_such_customer", "7 is unknown")
+        return {"returned": WorkerError("gone"), "large": "x" * 20_000, "odd": object(), "good": 1}[kind]
+
+    with started(tmp_path, QUEEN_MAX_BODY_BYTES="10000") as broker:
+        async with patient(broker.url) as client, running(client.serve("q", handler)):
+            kinds = "own", "returned", "secret", "large", "odd"
+            good, *errors = await asyncio.gather(client.call("q", "good"), *(failure(client.call("q", kind)) for kind in kinds))
+    own, returned, *others = errors
+    assert (good, type(own), own.code, own.status) == (1, WorkerError, "worker_error", 422)
+    assert (own.worker_code, own.message, returned.worker_code) == ("no_such_customer", "7 is unknown", "gone")
+    assert [(it.code, it.reason) for it in others] == [("no_reply", it) for it in ("handler_failed", "reply_refused", "reply_refused")]
+    assert "secret" not in str(others[0])
+
+
+async def test_a_handler_reads_the_deadline_and_the_headers_of_its_call(broker):
+    def handler(_):
+        return [current_call().deadline, current_call().headers]
+
+    async with patient(broker.url, deadline=200) as client, patient(broker.url) as plain, running(client.serve("q", handler)):
+        left_s, headers = await client.call("q", 1, headers={"trace": "t"})
+        assert 100 < left_s <= 200.001 and headers == {"trace": "t"}
+        assert (await client.call("q", 1, deadline=90))[0] <= 90.001 and (await client.call("q", 1, timeout=80))[0] <= 80.001
+        assert await plain.call("q", 1) == [None, {}]
+        await client.push_ephemeral("plain", 1, headers={"a": "b"})
+        assert (await client.pop_ephemeral("plain"))[0].headers == {"a": "b"}
+        with pytest.raises(ValueError, match="deadline"):
+            await client.call("q", 1, deadline=0)
+
+
+async def test_no_handler_starts_after_its_deadline(broker):
+    ran = []
+
+    def handler(name):
+        ran.append(name)
+        time.sleep(1.1 if name == "slow" else 0)
+
+    async with patient(broker.url) as client:
+        assert (await failure(client.call("q", "while away", deadline=0.05))).reason == "timeout"
+        slow, behind = asyncio.create_task(client.call("q", "slow")), asyncio.create_task(failure(client.call("q", "behind", deadline=1)))
+        await eventually_async("both calls", lambda: behind.done() or broker.row("q")["depth"] == 2)
+        async with running(client.serve("q", handler)):
+            await asyncio.gather(slow, behind, client.call("q", "last"))
+    assert ran == ["slow", "last"]
+
+
+async def test_a_call_fails_fast_only_without_a_worker(broker):
+    async with patient(broker.url) as client:
+        async def has_no_worker():
+            return (await failure(client.call("q", 1, fail_fast=True, deadline=0.1))).reason == "no_worker"
+
+        await eventually_awaited("the broker to know its workers", has_no_worker)
+        async with running(client.serve("q", echo)):
+            await eventually_async("the worker's pop", broker.parked)
+            assert await client.call("q", 1, fail_fast=True) == 1
+
+
+@pytest.mark.parametrize(("rounds", "work_max_s"), [(1, 0.5), pytest.param(10, 3, marks=pytest.mark.full)])
+async def test_rolling_restarts_fail_no_call(tmp_path, rounds, work_max_s):
+    queues, answered, stop = [f"q{number}" for number in range(6)], [], asyncio.Event()
+
+    async def handler(seconds):
+        await asyncio.sleep(seconds)
+        return seconds
+
+    async def keep_calling(queue):
+        while not stop.is_set():
+            seconds = random.uniform(0, work_max_s)
+            assert await client.call(queue, seconds, deadline=LONG_S / 10) == seconds
+            answered.append(queue)
+
+    def restart(node):
+        assert node.stop() == 0
+        node.start()
+        wait_for_members(nodes)
+
+    async def workers():
+        await asyncio.gather(*(worker.serve(queue, handler) for queue in queues))
+
+    with brokers(tmp_path, 3) as nodes:
+        urls = [node.url for node in nodes]
+        async with patient(urls) as client, patient(urls[::-1]) as worker, running(workers()), asyncio.TaskGroup() as load:
+            for queue in queues * 3:
+                load.create_task(keep_calling(queue))
+            for node in nodes * rounds:
+                answered.clear()
+                await eventually_async("replies from all queues", lambda: set(answered) == set(queues))
+                await asyncio.to_thread(restart, node)
+            stop.set()
