@@ -75,7 +75,7 @@ fn oddity(text: &str) -> Option<&'static str> {
     Some(match text {
         _ if text.contains("-----BEGIN ") => return None,
         _ if text.contains(['\n', '\r']) => "has several lines",
-        _ if text.contains(" #") => "seems to have a comment",
+        _ if [" #", "\t#", " ;", "\t;"].iter().any(|start| text.contains(start)) => "seems to have a comment",
         _ if is_in('"') || is_in('\'') => "has quotes around its text",
         _ if text.trim() != text => "has white space around its text",
         _ => return None,

@@ -1,6 +1,7 @@
 """A named group gets what is pushed after its first pop, also to queues and partitions that did not exist then."""
 
 import itertools
+import time
 
 import pytest
 from deployment import deployed
@@ -67,6 +68,35 @@ def test_a_deleted_group_starts_anew(site, by, where):
     assert reader.pop(reader.first) == ["old"]
     reader.first.ok("DELETE", f"consumer-groups/{reader.name}{where.format(queue=reader.first.queue)}")
     assert reader.pop(reader.first) == []
+
+
+@pytest.mark.parametrize(("first", "then"), [("partition", "queue"), ("namespace", "queue"), ("namespace", "partition"), ("task", "namespace")])
+def test_it_holds_for_another_kind_of_pop(site, first, then):
+    reader = Reader(site, first)
+    assert reader.pop(reader.first) == []
+    reader.first.push("new")
+    reader.route = (ROUTES | {"queue": "pop/queue/{name}.for-{name}?batch=9"})[then].format(name=reader.name) + "&autoAck=true&consumerGroup="
+    assert reader.pop(reader.second) == ["new"]
+
+
+def test_it_outlasts_a_deletion_of_the_group_on_an_unrelated_queue(site):
+    reader = Reader(site, "namespace")
+    reader.first.ok("GET", f"pop/queue/other-{reader.name}.a?consumerGroup={reader.name}")
+    assert reader.pop(reader.first) == []
+    reader.first.ok("DELETE", f"consumer-groups/{reader.name}/queues/other-{reader.name}.a")
+    reader.first.push("new")
+    assert reader.pop(reader.first) == ["new"]
+
+
+@pytest.mark.parametrize("by", ["namespace", "partition"])
+def test_a_group_without_a_queue_starts_again_after_its_deletion_at_another_broker(site, by):
+    reader = Reader(site, by)
+    assert reader.pop(reader.first) == []
+    reader.second.ok("DELETE", f"consumer-groups/{reader.name}")
+    time.sleep(0.6)
+    assert reader.pop(reader.first) == []
+    reader.first.push("new")
+    assert reader.pop(reader.first) == ["new"]
 
 
 def test_further_pops_store_nothing_and_those_of_a_month_ago_make_room(site):

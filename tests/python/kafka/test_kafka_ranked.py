@@ -147,11 +147,13 @@ def test_looking_leaves_the_mapping_open_and_a_change_brings_a_new_id_and_epoch(
     node.restart()
     assert (mapping(node, kafkaPartitions="numbered"), look(node.connect(), TOPIC)) == ("ranked", seen[-1])
 
-    # The names of its first partitions decide about an empty queue, whoever has looked at it before.
+    # A producer may have seen its width, so a push does not change the mapping of an empty queue.
     wire = node.connect()
     mapping(node, "empty")
     before = look(wire, "empty")
     node.push(1, partition="order-1", queue="empty")
+    assert (look(wire, "empty"), wire.width("empty")) == (before, 2)
+    assert mapping(node, "empty", kafkaPartitions="ranked") == "ranked"
     assert wire.values(topic="empty") == [b"1"]
     after = look(wire, "empty")
     assert after[0] != before[0] and after[1] > before[1]

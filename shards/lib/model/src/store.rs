@@ -515,13 +515,15 @@ pub enum Create {
         /// As in [`GroupRow`].
         conflation: bool,
     },
-    /// The time of a first pop, at most the time of creation. With `None`, it is only looked up.
+    /// The time of a first pop, at most the time of creation. With `None`, it is only looked up, as are those by namespace or
+    /// task that cover its queue.
     FirstPop(FirstPop, Option<i64>),
 }
 
 /// Names the first pop of a group by namespace, task or partition. The group starts at its time in what is created later.
 ///
-/// A deletion of the group on all queues removes it. So does one on its queue, or on any if it has none.
+/// A [registration](Create::Group) with the mode `new` starts at the first of those that cover its queue, and a deletion of the group
+/// there removes them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct FirstPop {
     /// The tenant.
@@ -530,6 +532,8 @@ pub struct FirstPop {
     pub group: Arc<str>,
     /// The partition's queue, or empty.
     pub queue: Arc<str>,
+    /// Without a queue: the namespace and the task of the queues that it covers. `None` is any.
+    pub filter: [Option<Arc<str>>; 2],
     /// A hash of the names that it pops by.
     pub scope: i64,
 }
@@ -545,12 +549,20 @@ impl FirstPop {
     pub fn of(tenant: TenantId, group: &Arc<str>, scope: &Scope) -> Option<Self> {
         // No name has a NUL.
         let part = |name: &Option<Arc<str>>| name.as_ref().map_or_else(String::new, |name| format!("={name}"));
-        let (queue, names) = match scope {
+        let (queue, filter, names) = match scope {
             Scope::Queue(_) => return None,
-            Scope::Partition(queue, partition) => (Arc::clone(queue), format!("{queue}\0{partition}")),
-            Scope::Discover { namespace, task } => (Arc::default(), format!("\0{}\0{}", part(namespace), part(task))),
+            Scope::Partition(queue, partition) => (Arc::clone(queue), [None, None], format!("{queue}\0{partition}")),
+            Scope::Discover { namespace, task } => {
+                (Arc::default(), [namespace.clone(), task.clone()], format!("\0{}\0{}", part(namespace), part(task)))
+            }
         };
-        Some(Self { tenant, group: Arc::clone(group), queue, scope: hash_of_id(names.as_bytes()).cast_signed() })
+        Some(Self {
+            tenant,
+            group: Arc::clone(group),
+            queue,
+            filter,
+            scope: hash_of_id(names.as_bytes()).cast_signed(),
+        })
     }
 }
 

@@ -19,7 +19,6 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use queen_ids::TenantId;
 use queen_kafka::topic::{DefaultWidth, check_name};
 use queen_model::{
-    id::QueueId,
     kafka::request::{TopicRow, TopicUpdate},
     options::{Indexing, Occasion, TopicOptions, TopicPatch},
     row::QueueRow,
@@ -53,11 +52,6 @@ fn lacks_width(row: &TopicRow) -> bool {
         && check_name(&row.queue.name).is_ok()
 }
 
-/// Whether a queue has an indexing, or partitions from which one follows.
-fn is_decided(row: &TopicRow) -> bool {
-    row.queue.options.topic.indexing.is_some() || row.partitions > 0
-}
-
 pub(super) struct FirstContact<H> {
     host: Rc<H>,
     default_width: DefaultWidth,
@@ -70,8 +64,7 @@ impl<H: Host> FirstContact<H> {
         Rc::new(Self { host, default_width, storing: RefCell::default() })
     }
 
-    /// Reads a topic. It is [settled](is_settled), unless it has no partitions, or they are numbered and storage takes
-    /// no writes.
+    /// Reads a topic. It is [settled](is_settled), unless its partitions are numbered and storage takes no writes.
     pub(super) async fn topic(&self, credential: &Credential, name: Arc<str>) -> Result<Option<TopicUpdate>, Refusal> {
         let storage = self.host.storage();
         let read = || storage.topic(credential, Arc::clone(&name), Scope::Metadata, 0);
@@ -79,12 +72,6 @@ impl<H: Host> FirstContact<H> {
         while let Some(unsettled) = update.as_ref().filter(|update| !is_settled(&update.row.options.topic))
             && let Some(row) = storage.topic_by_id(credential, unsettled.row.id).await?
         {
-            if !is_decided(&row) {
-                if lacks_width(&row) && self.store(credential, &row, None, Occasion::Look).await.is_ok() {
-                    update = read().await?;
-                }
-                break;
-            }
             match self.store(credential, &row, Some(row.indexing()), Occasion::Look).await {
                 Ok(()) => update = read().await?,
                 Err(_) if row.indexing() == Indexing::Numbered => break,
@@ -96,12 +83,6 @@ impl<H: Host> FirstContact<H> {
             Some(update) if self.widen(credential, &update.row).await => read().await,
             update => Ok(update),
         }
-    }
-
-    /// Whether a queue that was read without an indexing has one by now, or would be ranked.
-    pub(super) async fn has_other_indexing(&self, credential: &Credential, queue: QueueId) -> bool {
-        let row = self.host.storage().topic_by_id(credential, queue).await.ok().flatten();
-        row.is_some_and(|row| row.queue.options.topic.indexing.is_some() || row.indexing() == Indexing::Ranked)
     }
 
     /// Stores that a client uses a topic, which it has seen with this indexing. Returns whether that is done.

@@ -198,7 +198,7 @@ impl<H: Host> Topics<H> {
     ) -> Result<Option<Rc<TopicCopy>>, Refusal> {
         let now_ms = self.host.now_ms();
         let found = match (self.cached(credential, topic), freshness) {
-            (Some(copy), _) if copy.expires_ms.is_some() && Box::pin(self.has_expired(credential, &copy)).await => {
+            (Some(copy), _) if copy.expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms) => {
                 self.remove(&copy);
                 Box::pin(self.load(credential, topic, None, freshness)).await?
             }
@@ -215,13 +215,6 @@ impl<H: Host> Topics<H> {
             }
         }
         Ok(found)
-    }
-
-    /// Whether the copy of a topic that was not settled has to be loaded anew.
-    async fn has_expired(&self, credential: &Credential, copy: &TopicCopy) -> bool {
-        let (id, indexing) = (copy.get().row.queue.id, copy.get().row.queue.options.topic.indexing);
-        copy.expires_ms.is_some_and(|expires_ms| expires_ms <= self.host.now_ms())
-            || indexing.is_none() && self.first_contact.has_other_indexing(credential, id).await
     }
 
     /// Fixes the indexing of a topic, because a client produces, fetches, commits or joins. If storage refuses, the client

@@ -21,12 +21,15 @@ use crate::{
 };
 
 /// For how long a first pop counts as stored. Its group may be deleted at another broker.
-const TRUSTED_US: u64 = 60_000_000;
+pub(super) const TRUSTED_US: u64 = 60_000_000;
+
+/// The same while the group has no queue, by which this broker would hear of that.
+pub(super) const TRUSTED_WITHOUT_QUEUE_US: u64 = 500_000;
 
 /// Maximum number of first pops that are remembered.
 const KNOWN_MAX: usize = 8192;
 
-/// The hashes of the first pops that the store has, and until when that counts.
+/// The hashes of the first pops that the store has, and when it has last said so.
 #[derive(Debug, Default)]
 pub(crate) struct StoredFirstPops(HashMap<u64, u64>);
 
@@ -57,10 +60,10 @@ pub(crate) enum Earlier {
 
 impl<T: Copy> Log<T> {
     /// Makes sure that the store has a first pop like this one. Returns `false` while that is in progress.
-    pub(crate) fn store_first_pop(&mut self, key: OpKey, pop: &PopOp) -> bool {
+    pub(crate) fn store_first_pop(&mut self, key: OpKey, pop: &PopOp, trusted_us: u64) -> bool {
         let Some(first) = first_pop_of(&pop.request) else { return true };
         let is_stored =
-            self.waitlists.first_pops().0.get(&hash(&first)).is_some_and(|until_us| self.mono_us < *until_us);
+            self.waitlists.first_pops().0.get(&hash(&first)).is_some_and(|seen_us| self.mono_us < seen_us + trusted_us);
         if !is_stored && pop.earlier == Earlier::Unasked {
             self.ask_first_pop(key, first, pop.arrived_us);
             return false;
@@ -68,12 +71,12 @@ impl<T: Copy> Log<T> {
         true
     }
 
-    /// Whether the group has popped like this before. If not, the first pop is stored with `at_us`, if that is given.
+    /// Whether the group has popped this partition before, or its namespace or task.
     /// It is [`Earlier::Unasked`] while the pop has to wait.
-    pub(crate) fn earlier_pop(&mut self, key: OpKey, pop: &PopOp, at_us: Option<i64>) -> Earlier {
+    pub(crate) fn earlier_pop(&mut self, key: OpKey, pop: &PopOp) -> Earlier {
         let Some(first) = first_pop_of(&pop.request) else { return Earlier::Never };
         if pop.earlier == Earlier::Unasked {
-            self.ask_first_pop(key, first, at_us);
+            self.ask_first_pop(key, first, None);
         }
         pop.earlier
     }
@@ -97,7 +100,7 @@ impl<T: Copy> Log<T> {
         if known.len() >= KNOWN_MAX {
             known.clear();
         }
-        known.extend(is_stored.then(|| (hash(first), self.mono_us + TRUSTED_US)));
+        known.extend(is_stored.then(|| (hash(first), self.mono_us)));
         for &key in waiters {
             let Some(op) = self.ops.get_mut(key) else { continue };
             // What it has not found may have been created meanwhile.

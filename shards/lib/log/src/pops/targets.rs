@@ -9,7 +9,7 @@ use queen_model::{
     store::{Create, Load},
 };
 
-use super::first_pops::Earlier;
+use super::first_pops::{Earlier, TRUSTED_US, TRUSTED_WITHOUT_QUEUE_US};
 use crate::{
     Log,
     groups::{
@@ -83,7 +83,7 @@ impl<T: Copy> Log<T> {
                 if self.prepare_group(key, pop, queue) { Targets::Groups } else { Targets::Pending }
             }
             Scope::Discover { .. } => {
-                if !self.store_first_pop(key, pop) {
+                if !self.store_first_pop(key, pop, TRUSTED_US) {
                     return Targets::Pending;
                 }
                 let Some(queues) = self.discover(key, pop) else { return Targets::Pending };
@@ -95,7 +95,7 @@ impl<T: Copy> Log<T> {
                 }
                 match (prepared, pop.groups.is_empty()) {
                     (false, _) => Targets::Pending,
-                    (true, true) => Targets::Absent,
+                    (true, true) => self.absent(key, pop),
                     (true, false) => {
                         self.keep_listing(pop);
                         Targets::Groups
@@ -105,9 +105,9 @@ impl<T: Copy> Log<T> {
         }
     }
 
-    /// The targets of a pop whose partition does not exist.
+    /// The targets of a pop whose partition or queues do not exist.
     fn absent(&mut self, key: OpKey, pop: &PopOp) -> Targets {
-        if self.store_first_pop(key, pop) { Targets::Absent } else { Targets::Pending }
+        if self.store_first_pop(key, pop, TRUSTED_WITHOUT_QUEUE_US) { Targets::Absent } else { Targets::Pending }
     }
 
     /// Registers a pop's group on a queue, and begins its scan. Returns `false` while that is in progress.
@@ -117,12 +117,7 @@ impl<T: Copy> Log<T> {
         if self.groups[group].row.is_none() {
             let group = (self.cache[queue].row.id, Arc::clone(&pop.request.group));
             let start = pop.request.start.unwrap_or(self.config.default_start);
-            let since_us = match self.earlier_pop(key, pop, pop.arrived_us) {
-                Earlier::Unasked => return false,
-                Earlier::Never => pop.arrived_us,
-                Earlier::At(first_us) => Some(first_us),
-            };
-            self.register_group(key, group, (start, since_us), pop.request.conflation.unwrap_or(false));
+            self.register_group(key, group, (start, pop.arrived_us), pop.request.conflation.unwrap_or(false));
             return false;
         }
         let skips = self.groups[group].start_us() > 0;
@@ -203,7 +198,7 @@ impl<T: Copy> Log<T> {
         }
         let mut start = pop.request.start.unwrap_or(self.config.default_start);
         if start == Start::New && row.stable() > row.log_start {
-            match self.earlier_pop(key, pop, None) {
+            match self.earlier_pop(key, pop) {
                 Earlier::Unasked => return false,
                 Earlier::Never => {}
                 Earlier::At(first_us) => start = Start::From(first_us + 1),

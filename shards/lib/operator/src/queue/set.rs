@@ -217,6 +217,8 @@ impl Set {
             if name != "sla" && !got.is_null() && plain(got) != plain(wanted) {
                 let rule = if name.starts_with("windowBuffer.") {
                     "it needs both ms and count"
+                } else if name == "kafkaPartitions" {
+                    "the topic's mapping can no longer be changed"
                 } else {
                     "the broker limits it"
                 };

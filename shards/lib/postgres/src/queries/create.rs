@@ -81,7 +81,12 @@ const MAKE_GROUPS: Sql = Sql {
             SELECT id FROM queen.queue WHERE id = ANY($1) ORDER BY id FOR KEY SHARE)
         INSERT INTO queen.queue_group (queue_id, group_name, mode, from_us, created_us, conflation)
         SELECT w.queue_id, w.group_name, w.mode,
-            CASE w.mode WHEN 'new' THEN least(w.from_us, now.us) ELSE coalesce(w.from_us, now.us) END,
+            CASE w.mode WHEN 'new' THEN least(w.from_us, now.us, (
+                    SELECT min(first_us) + 1 FROM queen.queue q JOIN queen.first_pop f
+                        ON f.tenant = q.tenant AND f.group_name = w.group_name AND f.queue IN (q.name, '')
+                        AND coalesce(f.namespace, q.namespace) = q.namespace AND coalesce(f.task, q.task) = q.task
+                    WHERE q.id = w.queue_id))
+                ELSE coalesce(w.from_us, now.us) END,
             now.us, w.conflation
         FROM (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS us FROM (SELECT count(*) FROM live) l) now
         CROSS JOIN unnest($1::uuid[], $2::text[], $3::text[], $4::int8[], $5::bool[])

@@ -11,50 +11,64 @@ use crate::connection::session::{QueryError, Session, Sql};
 
 /// Returns the stored time of each, or null. It writes nothing if they are stored and were seen lately.
 ///
-/// Parameters: 1 tenants, 2 groups, 3 scopes, 4 queues, 5 times, 6 after what time they are renewed, 7 how long they are kept.
+/// Parameters: 1 tenants, 2 groups, 3 scopes, 4 queues, 5 times, 6 after what time they are renewed, 7 how long they are kept,
+/// 8 namespaces, 9 tasks.
 const FIND_OR_STORE: Sql = Sql {
     text: "WITH now AS (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS us),
         asked AS MATERIALIZED (
             SELECT w.*, f.first_us, f.seen_us
-            FROM unnest($1::uuid[], $2::text[], $3::int8[], $4::text[], $5::int8[]) WITH ORDINALITY
-                AS w(tenant, group_name, scope, queue, at_us, place)
+            FROM unnest($1::uuid[], $2::text[], $3::int8[], $4::text[], $5::int8[], $8::text[], $9::text[]) WITH ORDINALITY
+                AS w(tenant, group_name, scope, queue, at_us, namespace, task, place)
             LEFT JOIN LATERAL (SELECT * FROM queen.first_pop
-                WHERE tenant = w.tenant AND group_name = w.group_name AND scope = w.scope LIMIT 1) f ON true),
+                WHERE tenant = w.tenant AND group_name = w.group_name AND queue = w.queue AND scope = w.scope LIMIT 1) f ON true),
         stored AS (
-            INSERT INTO queen.first_pop (tenant, group_name, scope, queue, first_us, seen_us)
-            SELECT tenant, group_name, scope, queue, least(at_us, now.us), now.us FROM asked, now
+            INSERT INTO queen.first_pop (tenant, group_name, scope, queue, namespace, task, first_us, seen_us)
+            SELECT tenant, group_name, scope, queue, namespace, task, least(at_us, now.us), now.us FROM asked, now
             WHERE at_us IS NOT NULL AND (seen_us > now.us - $6) IS NOT TRUE ORDER BY tenant, group_name COLLATE \"C\", scope
-            ON CONFLICT (tenant, group_name, scope) DO UPDATE SET seen_us = excluded.seen_us RETURNING 1),
+            ON CONFLICT (tenant, group_name, queue, scope) DO UPDATE SET seen_us = excluded.seen_us RETURNING 1),
         expired AS (
             DELETE FROM queen.first_pop WHERE ctid = ANY(ARRAY(
                 SELECT ctid FROM queen.first_pop WHERE seen_us < (SELECT us FROM now) - $7
                 ORDER BY seen_us LIMIT 4 * (SELECT count(*) FROM stored) FOR UPDATE SKIP LOCKED)))
-        SELECT first_us, place FROM asked",
-    types: &[Type::UUID_ARRAY, Type::TEXT_ARRAY, Type::INT8_ARRAY, Type::TEXT_ARRAY, Type::INT8_ARRAY, Type::INT8, Type::INT8],
+        SELECT least(first_us, (
+                SELECT min(f.first_us) FROM queen.queue q JOIN queen.first_pop f
+                    ON f.tenant = w.tenant AND f.group_name = w.group_name AND f.queue = ''
+                    AND coalesce(f.namespace, q.namespace) = q.namespace AND coalesce(f.task, q.task) = q.task
+                WHERE w.at_us IS NULL AND q.tenant = w.tenant AND q.name = w.queue)), place
+        FROM asked w",
+    types: &[Type::UUID_ARRAY, Type::TEXT_ARRAY, Type::INT8_ARRAY, Type::TEXT_ARRAY, Type::INT8_ARRAY, Type::INT8, Type::INT8, Type::TEXT_ARRAY, Type::TEXT_ARRAY],
 };
 const FORGET: Sql = Sql {
-    text: "DELETE FROM queen.first_pop WHERE tenant = $1 AND group_name = $2 AND ($3 IS NULL OR queue IN ($3, ''))",
+    text: "DELETE FROM queen.first_pop f WHERE tenant = $1 AND group_name = $2 AND ($3 IS NULL OR queue = $3
+        OR queue = '' AND EXISTS (SELECT FROM queen.queue q WHERE q.tenant = $1 AND q.name = $3
+            AND coalesce(f.namespace, q.namespace) = q.namespace AND coalesce(f.task, q.task) = q.task))",
     types: &[Type::UUID, Type::TEXT, Type::TEXT],
 };
 
 /// The earlier time of each first pop among `creates`, in their order.
 pub(super) async fn find_or_store(session: &Session, creates: &[Create]) -> Result<Vec<Option<i64>>, QueryError> {
     let (mut tenants, mut groups, mut scopes) = (Vec::new(), Vec::new(), Vec::new());
-    let (mut queues, mut times) = (Vec::new(), Vec::new());
+    let (mut queues, mut times, mut namespaces, mut tasks) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for create in creates {
-        if let Create::FirstPop(FirstPop { tenant, group, queue, scope }, at_us) = create {
+        if let Create::FirstPop(FirstPop { tenant, group, queue, filter: [namespace, task], scope }, at_us) = create {
             tenants.push(Id::from(*tenant));
             groups.push(&**group);
             scopes.push(*scope);
             queues.push(&**queue);
             times.push(*at_us);
+            namespaces.push(namespace.as_deref());
+            tasks.push(task.as_deref());
         }
     }
     let mut earlier = vec![None; times.len()];
     if !earlier.is_empty() {
         let (renewed_us, kept_us) = (FirstPop::RENEWED_AFTER_US, FirstPop::KEPT_US);
-        for row in
-            session.query(&FIND_OR_STORE, &[&tenants, &groups, &scopes, &queues, &times, &renewed_us, &kept_us]).await?
+        for row in session
+            .query(
+                &FIND_OR_STORE,
+                &[&tenants, &groups, &scopes, &queues, &times, &renewed_us, &kept_us, &namespaces, &tasks],
+            )
+            .await?
         {
             earlier[get::<i64>(&row, 1)? as usize - 1] = get(&row, 0)?;
         }

@@ -30,8 +30,12 @@ pub(crate) fn create(connection: &Connection, create: &Create, now_us: i64) -> R
         }
         Create::Group { queue, group, mode, from_us, conflation } => {
             let sql = "INSERT OR IGNORE INTO queue_group (queue_id, group_name, mode, from_us, created_us, conflation)
-                SELECT ?1, ?2, ?3, CASE ?3 WHEN 'new' THEN min(coalesce(?4, ?5), ?5) ELSE coalesce(?4, ?5) END, ?5, ?6
-                WHERE EXISTS (SELECT 1 FROM queue WHERE id = ?1)";
+                SELECT ?1, ?2, ?3, CASE ?3 WHEN 'new' THEN min(coalesce(?4, ?5), ?5, (
+                        SELECT coalesce(min(first_us) + 1, ?5) FROM first_pop f
+                        WHERE f.tenant = q.tenant AND group_name = ?2 AND f.queue IN (q.name, '')
+                            AND coalesce(f.namespace, q.namespace) = q.namespace AND coalesce(f.task, q.task) = q.task))
+                    ELSE coalesce(?4, ?5) END, ?5, ?6
+                FROM queue q WHERE id = ?1";
             let made = connection.change(sql, params![queue.0, group, mode, from_us, now_us, conflation])?;
             let row = registration(connection, *queue, group)?;
             Ok(row.map_or(Created::Gone, |row| Created::Group { row, is_new: made > 0 }))
@@ -42,13 +46,23 @@ pub(crate) fn create(connection: &Connection, create: &Create, now_us: i64) -> R
 
 /// Returns the time of an earlier one.
 fn first_pop(connection: &Connection, first: &FirstPop, at_us: Option<i64>, now_us: i64) -> Result<Option<i64>> {
-    let FirstPop { tenant: TenantId(tenant), group, queue, scope } = first;
-    let sql = "SELECT first_us FROM first_pop WHERE tenant = ?1 AND group_name = ?2 AND scope = ?3";
-    let earlier_us = connection.first(sql, params![tenant, group, scope], |row| row.get(0))?;
-    let Some(at_us) = at_us else { return Ok(earlier_us) };
-    let sql = "INSERT INTO first_pop (tenant, group_name, scope, queue, first_us, seen_us) VALUES (?1, ?2, ?3, ?4, min(?5, ?6), ?6)
+    let FirstPop { tenant: TenantId(tenant), group, queue, filter: [namespace, task], scope } = first;
+    let sql = "SELECT first_us FROM first_pop WHERE tenant = ?1 AND group_name = ?2 AND scope = ?3 AND queue = ?4";
+    let earlier_us = connection.first(sql, params![tenant, group, scope, queue], |row| row.get(0))?;
+    let Some(at_us) = at_us else {
+        let sql = "SELECT min(first_us) FROM queue q CROSS JOIN first_pop f
+            WHERE q.tenant = ?1 AND q.name = ?3 AND f.tenant = ?1 AND group_name = ?2 AND f.queue = ''
+                AND coalesce(f.namespace, q.namespace) = q.namespace AND coalesce(f.task, q.task) = q.task";
+        let covering_us = connection.first(sql, params![tenant, group, queue], |row| row.get(0))?.flatten();
+        return Ok(earlier_us.into_iter().chain(covering_us).min());
+    };
+    let sql = "INSERT INTO first_pop (tenant, group_name, scope, queue, first_us, seen_us, namespace, task)
+        VALUES (?1, ?2, ?3, ?4, min(?5, ?6), ?6, ?8, ?9)
         ON CONFLICT DO UPDATE SET seen_us = ?6 WHERE seen_us < ?6 - ?7";
-    connection.change(sql, params![tenant, group, scope, queue, at_us, now_us, FirstPop::RENEWED_AFTER_US])?;
+    connection.change(
+        sql,
+        params![tenant, group, scope, queue, at_us, now_us, FirstPop::RENEWED_AFTER_US, namespace, task],
+    )?;
     if earlier_us.is_none() {
         let sql = "DELETE FROM first_pop WHERE rowid IN (SELECT rowid FROM first_pop WHERE seen_us < ?1 LIMIT 4)";
         connection.change(sql, [now_us - FirstPop::KEPT_US])?;

@@ -199,8 +199,9 @@ impl Run<ChangeCursors<'_>> for File<'_> {
             Ok((columns::id(row, 0)?, columns::text(row, 1)?))
         })?;
         if matches!(action, GroupAction::Delete { .. }) && step.after.is_none() {
-            let sql =
-                "DELETE FROM first_pop WHERE tenant = ?1 AND group_name = ?2 AND (?3 IS NULL OR queue IN (?3, ''))";
+            let sql = "DELETE FROM first_pop AS f WHERE tenant = ?1 AND group_name = ?2 AND (?3 IS NULL OR queue = ?3
+                OR queue = '' AND EXISTS (SELECT 1 FROM queue q WHERE q.tenant = ?1 AND q.name = ?3
+                    AND coalesce(f.namespace, q.namespace) = q.namespace AND coalesce(f.task, q.task) = q.task))";
             connection.change(sql, params![tenant.0, group, queue])?;
         }
         let is_full = queues.len() == step.limit as usize && queue.is_none();

@@ -31,8 +31,8 @@ use queen_model::{
     row::{CursorRow, DeadLetter, Failures, GroupRow, IndexRow, Lease, PartitionRow, QueueRow, SegmentRow},
     spans::Spans,
     store::{
-        Admin, AdminOutcome, Batch, ChangedPartition, ChangedStart, Committed, Create, Created, Done, GROUPS_PER_QUEUE,
-        HORIZON_LAG_MAX_US, Load, Loaded, Work,
+        Admin, AdminOutcome, Batch, ChangedPartition, ChangedStart, Committed, Create, Created, Done, FirstPop,
+        GROUPS_PER_QUEUE, HORIZON_LAG_MAX_US, Load, Loaded, Work,
     },
     stored::Packer,
     transaction::{RECEIPT_US, Receipt},
@@ -42,11 +42,19 @@ use self::{bodies::Bodies, caching::WriteCache, timers::TimerTable, transactions
 
 type Key = (PartitionId, Arc<str>);
 
+fn covers(FirstPop { tenant, queue, filter: [namespace, task], .. }: &FirstPop, row: &QueueRow) -> bool {
+    let matches = |filter: &Option<Arc<str>>, name| filter.iter().all(|it| it == name);
+    *tenant == row.tenant
+        && (queue.is_empty() || *queue == row.name)
+        && matches(namespace, &row.namespace)
+        && matches(task, &row.task)
+}
+
 #[derive(Clone, Default)]
 pub struct Store {
     pub queues: BTreeMap<QueueId, QueueRow>,
     groups: BTreeMap<(QueueId, Arc<str>), GroupRow>,
-    first_pops: Vec<(queen_model::store::FirstPop, i64)>,
+    first_pops: Vec<(FirstPop, i64)>,
     pub partitions: BTreeMap<PartitionId, PartitionRow>,
     pub segments: BTreeMap<(PartitionId, u64), SegmentRow>,
     /// The [mark](queen_model::store::Append::mark) of each segment.
@@ -647,11 +655,12 @@ impl Store {
                 let Some(name) = self.queues.get(queue).map(|row| Arc::clone(&row.name)) else { return Created::Gone };
                 let is_new = !self.groups.contains_key(&(*queue, Arc::clone(group)));
                 *self.registrations.entry((name, Arc::clone(group))).or_default() += u64::from(is_new);
+                let first_us = self.first_pop_us(group, |first| covers(first, &self.queues[queue]));
                 let row = self.groups.entry((*queue, Arc::clone(group))).or_insert_with(|| GroupRow {
                     group: Arc::clone(group),
                     mode: Arc::clone(mode),
                     from_us: if &**mode == "new" {
-                        from_us.unwrap_or(now_us).min(now_us)
+                        from_us.unwrap_or(now_us).min(first_us.map_or(now_us, |first_us| now_us.min(first_us + 1)))
                     } else {
                         from_us.unwrap_or(now_us)
                     },
@@ -661,7 +670,10 @@ impl Store {
                 Created::Group { row: row.clone(), is_new }
             }
             Create::FirstPop(first, at_us) => {
-                let earlier_us = self.first_pops.iter().find(|(known, _)| known == first).map(|(_, at_us)| *at_us);
+                let queue = self.queues.values().find(|row| row.name == first.queue).filter(|_| at_us.is_none());
+                let earlier_us = self.first_pop_us(&first.group, |known| {
+                    known == first || known.queue.is_empty() && queue.is_some_and(|row| covers(known, row))
+                });
                 self.first_pops
                     .extend(at_us.filter(|_| earlier_us.is_none()).map(|at_us| (first.clone(), at_us.min(now_us))));
                 Created::FirstPop(earlier_us)
@@ -792,11 +804,22 @@ impl Store {
         self.changed_group(queue, group)
     }
 
+    fn first_pop_us(&self, group: &str, counts: impl Fn(&FirstPop) -> bool) -> Option<i64> {
+        self.first_pops
+            .iter()
+            .filter(|(first, _)| *first.group == *group && counts(first))
+            .map(|(_, at_us)| *at_us)
+            .min()
+    }
+
     fn change_group(&mut self, step: &GroupStep, now_us: i64) -> GroupChanged {
         let GroupChange { tenant, group, queue, action } = &step.change;
         if matches!(action, GroupAction::Delete { .. }) && step.after.is_none() {
-            let is_elsewhere = |of: &str| !of.is_empty() && queue.as_deref().is_some_and(|queue| queue != of);
-            self.first_pops.retain(|(first, _)| first.group != *group || is_elsewhere(&first.queue));
+            let row = self.queues.values().find(|row| Some(&row.name) == queue.as_ref());
+            let is_there = |first: &FirstPop| {
+                queue.iter().all(|name| first.queue == *name) || row.is_some_and(|row| covers(first, row))
+            };
+            self.first_pops.retain(|(first, _)| first.group != *group || !is_there(first));
         }
         let is_meant = |row: &&QueueRow| match queue {
             Some(name) => row.name == *name,
