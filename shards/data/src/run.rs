@@ -60,6 +60,7 @@ pub async fn run(mut init: ShardInit, stop: impl Future<Output = ()>, listening:
     rt::spawn_local(timers::run_engine(Rc::clone(&shard))).detach();
     rt::spawn_local(Rc::clone(&peers).send_notices()).detach();
     rt::spawn_local(timers::run_sweep(Rc::clone(&shard))).detach();
+    rt::spawn_local(Rc::clone(&edge).explain_slow_calls()).detach();
     rt::spawn_local(Rc::clone(&edge).sample_every_second()).detach();
     rt::spawn_local(Rc::clone(&peers).run_declarations()).detach();
     rt::spawn_local(Rc::clone(&shard).follow_control()).detach();

@@ -28,6 +28,7 @@ use crate::{
     http::handler::{ApiError, Code, Edge, append_array},
     http::observe::KeepSlas,
     peers::{Reporter, peer_refusal},
+    shard::live::slow::WaitQuestion,
 };
 
 /// The largest report.
@@ -70,6 +71,7 @@ impl Reporter for Edge {
             ShareQuestion::KIND => Box::pin(serve::<ShareQuestion>(self, tenant, ask)),
             RatesQuestion::KIND => Box::pin(serve::<RatesQuestion>(self, tenant, ask)),
             SlowQuestion::KIND => Box::pin(serve::<SlowQuestion>(self, tenant, ask)),
+            WaitQuestion::KIND => Box::pin(serve::<WaitQuestion>(self, tenant, ask)),
             KeepSlas::KIND => Box::pin(serve::<KeepSlas>(self, tenant, ask)),
             WhoHolds::KIND => Box::pin(serve::<WhoHolds>(self, tenant, ask)),
             _ => Box::pin(async { Answer::Refused(Refusal::unsupported()) }),

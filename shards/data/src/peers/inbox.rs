@@ -11,6 +11,7 @@ use queen_wire::peer::Purpose;
 
 use super::{Owner, Peers};
 use crate::shard::{
+    call_meters::NewCall,
     error::{ApiError, Code},
     held_pushes::Pushed,
     pending::Outcome,
@@ -37,6 +38,12 @@ pub(crate) struct InboxRequest<'r> {
 }
 
 impl Peers {
+    /// A request that has just arrived, for the meter of its queue.
+    pub(crate) fn new_call<'r>(&self, &InboxRequest { tenant, queue, partition, .. }: &InboxRequest<'r>) -> NewCall<'r> {
+        let arrived = rt::poll_started();
+        NewCall { tenant, queue, partition, arrived, arrived_us: self.clock.engine_micros(arrived) }
+    }
+
     /// Opens the inbox, and then pushes the message. On an error neither has taken effect, and the waiter is removed.
     pub(crate) fn request_here(
         self: &Rc<Self>,
@@ -68,6 +75,7 @@ impl Peers {
             }
         }
         self.outlet.waiters().borrow_mut().set_position(waiter, WaiterPosition::Inbox(inbox));
+        self.outlet.calls().begin(waiter, terms.id, &self.new_call(request));
         self.timers.rearm(self);
         let generated;
         let reply_to = match reply_to {
@@ -86,7 +94,7 @@ impl Peers {
                 match self.push_request_here(now_ms, tenant, queue, partition, payload, (reply_to, terms))? {
                     Pushed::Now(_) => {}
                     Pushed::Held(answer) => {
-                        self.finish_push(inbox, self.follow_moves(answer.into_reply(self)).outcome())
+                        self.finish_push(inbox, None, self.follow_moves(answer.into_reply(self)).outcome())
                     }
                 }
             } else {
@@ -97,22 +105,33 @@ impl Peers {
                 coop::pausable(|| coop::append(&mut bytes, payload));
                 let (reply_to, purpose) = (Some(reply_to.to_owned()), Purpose::Call(terms));
                 let ask = PushAsk { key, partition: partition.to_owned(), bytes, ends, reply_to, purpose };
-                self.finish_push(inbox, self.forward_call(&owner, Box::new(ask))?);
+                let remote = (owner != Owner::Local).then_some((waiter, terms.id));
+                self.finish_push(inbox, remote, self.forward_call(&owner, Box::new(ask))?);
             }
             Ok(())
         };
-        push().inspect_err(|_| {
+        push().inspect_err(|error: &ApiError| {
+            self.outlet.calls().end(waiter, || error.call_end());
             // The inbox's name was not sent yet, so the inbox was not answered and is still open.
             self.engine.borrow_mut().close_inbox(inbox);
             self.outlet.waiters().borrow_mut().remove(waiter);
         })
     }
 
-    /// Awaits the push of a request in a task, and ends the request if it is refused.
-    fn finish_push(self: &Rc<Self>, inbox: InboxId, push: impl Future<Output = Outcome> + 'static) {
+    /// Awaits the push of a request in a task, and ends the request if it is refused. `remote` has the waiter and the call, if the
+    /// push goes to another broker.
+    fn finish_push(
+        self: &Rc<Self>,
+        inbox: InboxId,
+        remote: Option<(WaiterId, u64)>,
+        push: impl Future<Output = Outcome> + 'static,
+    ) {
         let peers = Rc::clone(self);
+        remote.inspect(|&(waiter, call)| self.outlet.calls().note_way(waiter, call, false));
         rt::spawn_local(async move {
-            let Outcome::Refused(refusal) = push.await else { return };
+            let outcome = push.await;
+            remote.inspect(|&(waiter, call)| peers.outlet.calls().note_way(waiter, call, true));
+            let Outcome::Refused(refusal) = outcome else { return };
             if refusal.code == Code::EphemeralForwardFailed {
                 // It may have arrived.
                 peers.engine.borrow_mut().withdraw_request(peers.engine_now_ms(), inbox);

@@ -420,6 +420,8 @@ impl AcceptedLink {
             | protocol::Answer::Meters(_)
             | protocol::Answer::Rates(_)
             | protocol::Answer::Slowest(_)
+            | protocol::Answer::SlowCalls(_)
+            | protocol::Answer::Waited(_)
             | protocol::Answer::Edited(_)
             | protocol::Answer::KafkaGroup(_)
             | protocol::Answer::Taken => {

@@ -226,7 +226,10 @@ impl Shard {
             }
             WaiterPosition::Inbox(inbox) => {
                 self.engine.borrow_mut().withdraw_request(self.engine_now_ms(), inbox);
-                self.engine.borrow_mut().close_inbox(inbox);
+                let waiter = self.engine.borrow_mut().close_inbox(inbox);
+                if let Some(waiter) = waiter {
+                    self.outlet.calls().end(waiter, || queen_sla::CallEnd::Failed(NoReplyReason::Cancelled));
+                }
                 self.timers.rearm(self);
             }
         }

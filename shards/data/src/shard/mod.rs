@@ -6,6 +6,7 @@
 //! tasks.
 
 pub(crate) mod broken_links;
+pub(crate) mod call_meters;
 pub(crate) mod calls;
 pub(crate) mod changes;
 pub(crate) mod child;

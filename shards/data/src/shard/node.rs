@@ -175,6 +175,7 @@ pub struct Node {
     /// The topics that Rembus components subscribe to, with the tenant whose queues have these names.
     pub(crate) rembus_topics: SkipMap<QueueKey, ()>,
     pub(crate) plain_topics: super::plain_topics::PlainTopics,
+    pub(crate) targets: super::call_meters::Targets,
     /// Limits the warnings of all shards about their Rembus links. The first shard resets it at intervals.
     pub(crate) rembus_log: LogLimit<20>,
     /// The texts of large Rembus frames that any shard holds or makes, by the frame's address and length.
@@ -247,6 +248,7 @@ impl Node {
             tenant_counts: Default::default(),
             rembus_topics: SkipMap::new(),
             plain_topics: Default::default(),
+            targets: Default::default(),
             broken_links: super::broken_links::BrokenLinks::default(),
             rembus_log: LogLimit::default(),
             rembus_texts: SkipMap::new(),

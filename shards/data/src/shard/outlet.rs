@@ -10,8 +10,10 @@ use queen_ephemeral::{Claim, Delivery, Sink, WaiterId, WokenPops};
 use queen_fabric::port::Port;
 use queen_ids::NoReplyReason;
 use queen_runtime as rt;
+use queen_sla::CallEnd;
 
 use crate::shard::{
+    call_meters::CallMeters,
     error::ApiError,
     node::Node,
     protocol::{Answer, DataProtocol},
@@ -24,6 +26,7 @@ pub(crate) struct ResponseSink {
     /// `e:<epoch>:`, with which every message id of this incarnation begins.
     id_prefix: Arc<str>,
     waiters: RefCell<Waiters>,
+    calls: CallMeters,
     /// The messages of a pop that does not wait.
     immediate: RefCell<ImmediateDelivery>,
     /// The escaped name of a partition. Kept to reuse its memory.
@@ -50,6 +53,7 @@ impl ResponseSink {
         Self {
             id_prefix: format!("e:{:016x}:", node.boot_epoch).into(),
             waiters: RefCell::default(),
+            calls: CallMeters::new(node),
             immediate: RefCell::default(),
             quoted: RefCell::default(),
             release_error: RefCell::default(),
@@ -61,6 +65,10 @@ impl ResponseSink {
 
     pub(crate) fn waiters(&self) -> &RefCell<Waiters> {
         &self.waiters
+    }
+
+    pub(crate) fn calls(&self) -> &CallMeters {
+        &self.calls
     }
 
     pub(crate) fn immediate(&self) -> &RefCell<ImmediateDelivery> {
@@ -84,6 +92,7 @@ impl ResponseSink {
 
     /// Gives a waiter its result.
     pub(crate) fn give(&self, waiter: WaiterId, given: WaitResult) {
+        self.calls.end(waiter, || if let WaitResult::Refused(error) = &given { error.call_end() } else { CallEnd::Replied });
         let (destination, given) = self.waiters.borrow_mut().answer(waiter, given, &self.node.unsent);
         match (destination, given) {
             (Destination::Shard(ticket), Some(given)) => self.port.answer(ticket, given.into()),

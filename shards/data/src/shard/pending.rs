@@ -216,6 +216,8 @@ impl From<AnswerOf<DataProtocol>> for Outcome {
             | Answer::Meters(_)
             | Answer::Rates(_)
             | Answer::Slowest(_)
+            | Answer::SlowCalls(_)
+            | Answer::Waited(_)
             | Answer::Edited(_)
             | Answer::KafkaGroup(_)
             | Answer::Taken => {

@@ -223,6 +223,10 @@ pub enum Answer {
     Meters(Vec<queen_sla::Reading>),
     /// A queue's recent rates, unless it is measured only from now on.
     Rates(Option<Box<queen_sla::Rates>>),
+    /// A shard's slowest calls.
+    SlowCalls(Vec<super::call_meters::slow::SlowCall>),
+    /// A call's wait for a worker in microseconds, if that is known.
+    Waited(Option<u64>),
     /// A batch of messages has arrived.
     Taken,
     /// What the group's coordinator has answered.

@@ -139,6 +139,7 @@ impl Shard {
                 partitions: Vec::new(),
             });
         }
+        self.node.targets.set(key.tenant, &key.queue, None);
         self.delete_in_engine(key)
     }
 

@@ -44,11 +44,13 @@ pub enum Feature {
     /// `kafkaPartitions` may change until a Kafka client uses the topic. An older broker would not note that use, and would
     /// show the topic's old id.
     KafkaRemapping,
+    /// The `sla` of an ephemeral queue may be a target on replies, which an older broker cannot parse.
+    ReplySla,
 }
 
 impl Feature {
     /// All features that this broker knows, oldest first.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::KafkaTransactions,
         Self::BodiesApart,
         Self::Timers,
@@ -64,6 +66,7 @@ impl Feature {
         Self::Streams,
         Self::SharedLeases,
         Self::KafkaRemapping,
+        Self::ReplySla,
     ];
 
     /// Its name in the store, in settings and in the API.
@@ -85,6 +88,7 @@ impl Feature {
             Self::Streams => "streams",
             Self::SharedLeases => "shared-leases",
             Self::KafkaRemapping => "kafka-remapping",
+            Self::ReplySla => "reply-sla",
         }
     }
 
@@ -107,6 +111,7 @@ impl Feature {
             Self::Streams => "The streams of the published clients",
             Self::SharedLeases => "Queues take the option leaseMode, and Kafka clients get share groups",
             Self::KafkaRemapping => "kafkaPartitions can be changed until a Kafka client uses the topic",
+            Self::ReplySla => "The option sla takes targets on the replies to calls",
         }
     }
 
@@ -126,7 +131,8 @@ impl Feature {
             | Self::TimerHeaders
             | Self::Streams
             | Self::SharedLeases
-            | Self::KafkaRemapping => false,
+            | Self::KafkaRemapping
+            | Self::ReplySla => false,
             Self::BodiesApart | Self::Journal => true,
         }
     }

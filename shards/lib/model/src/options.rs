@@ -344,7 +344,7 @@ impl QueueOptions {
     /// The target for its deliveries.
     #[must_use]
     pub fn sla(&self) -> Option<Target> {
-        Target::parse(self.topic.configs.get(SLA)?)
+        Target::parse_on_deliveries(self.topic.configs.get(SLA)?)
     }
 
     /// Whether Kafka's clients know the queue.

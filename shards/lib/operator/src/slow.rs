@@ -26,12 +26,20 @@ const CAUSES: [(&str, &str); 7] = [
     ("peer", "waiting for another broker"),
 ];
 
+/// The same for the parts of a call.
+const CALL_PARTS: [(&str, &str); 3] = [
+    ("queue", "waiting for a worker"),
+    ("worker", "the worker had it"),
+    ("peer", "the way to the broker of its queue and back"),
+];
+
 /// How long an older member may take when it is asked directly. Behind a load balancer its address may lead nowhere.
 const OLDER_MEMBER_TIMEOUT: Duration = Duration::from_millis(750);
 
 /// Show the slowest requests of the last minutes, and where their time went
 ///
 /// The cause is the largest part of a request's time. A wait that the client asked for, as in a pop, does not count.
+/// Calls have a table of their own, with their whole time.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Slow {
     /// How many requests to show
@@ -50,6 +58,8 @@ struct Report {
     window_seconds: u64,
     threshold_us: u64,
     requests: Vec<Map<String, Value>>,
+    #[serde(default)]
+    calls: Vec<Map<String, Value>>,
     /// The members that it covers. `None` if it is the report of one broker.
     brokers: Option<Vec<String>>,
     #[serde(default)]
@@ -82,25 +92,30 @@ impl Slow {
         let own = self.ask(&context.client, self.cluster)?;
         let (window_s, threshold_us) = (own.window_seconds, own.threshold_us);
         let others = if self.cluster { self.ask_others(&context.client, &own)? } else { Vec::new() };
-        let (mut brokers, mut requests, mut failed) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut brokers, mut requests, mut calls, mut failed) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for (id, report) in [(own.server_id.clone(), Ok(own))].into_iter().chain(others) {
             match report {
                 Ok(report) => {
                     brokers.push(id.clone());
                     brokers.extend(report.brokers.iter().flatten().filter(|other| **other != id).cloned());
-                    requests.extend(report.into_rows());
+                    requests.extend(report.rows(&report.requests));
+                    calls.extend(report.rows(&report.calls));
                 }
                 Err(error) => failed.push(json!({ "serverId": id, "error": error.to_string() })),
             }
         }
-        requests.sort_by_key(|request| Reverse(request["totalUs"].as_u64()));
-        requests.truncate(self.limit.into());
+        for rows in [&mut requests, &mut calls] {
+            rows.sort_by_key(|row| Reverse(row["totalUs"].as_u64()));
+            rows.truncate(self.limit.into());
+        }
         let document = json!({
-            "brokers": brokers, "windowSeconds": window_s, "thresholdUs": threshold_us, "requests": requests, "failed": failed,
+            "brokers": brokers, "windowSeconds": window_s, "thresholdUs": threshold_us, "requests": requests,
+            "calls": calls, "failed": failed,
         });
         context.report(&document, || {
-            if !requests.is_empty() {
-                return table(&requests);
+            if !requests.is_empty() || !calls.is_empty() {
+                let tables = [(!requests.is_empty()).then(|| table(&requests)), (!calls.is_empty()).then(|| table_of_calls(&calls))];
+                return tables.into_iter().flatten().collect::<Vec<_>>().join("\n");
             }
             let (threshold, window) = (Duration::from_micros(threshold_us), Duration::from_secs(window_s));
             let brokers = brokers.join(", ");
@@ -154,9 +169,9 @@ impl Slow {
 }
 
 impl Report {
-    /// The requests, each with its broker and with its age by the report's clock.
-    fn into_rows(self) -> impl Iterator<Item = Value> {
-        self.requests.into_iter().map(move |mut request| {
+    /// Its requests or calls, each with its broker and with its age by the report's clock.
+    fn rows(&self, rows: &[Map<String, Value>]) -> impl Iterator<Item = Value> {
+        rows.iter().cloned().map(move |mut request| {
             request.entry("serverId").or_insert_with(|| json!(self.server_id));
             let mut row = Value::Object(request);
             row["ageSeconds"] = json!(row["atMs"].as_u64().map(|at_ms| self.now_ms.saturating_sub(at_ms) / 1000));
@@ -166,7 +181,7 @@ impl Report {
 }
 
 fn table(requests: &[Value]) -> String {
-    let mut text = cells::table(
+    let text = cells::table(
         requests,
         &[
             ("TOOK", "/totalUs", micros),
@@ -179,10 +194,30 @@ fn table(requests: &[Value]) -> String {
             ("QUEUE", "/queue", plain),
         ],
     );
+    with_key(text, requests, &CAUSES)
+}
+
+fn table_of_calls(calls: &[Value]) -> String {
+    let text = cells::table(
+        calls,
+        &[
+            ("CALL TOOK", "/totalUs", micros),
+            ("CAUSE", "", parts),
+            ("AGO", "/ageSeconds", seconds),
+            ("BROKER", "/serverId", plain),
+            ("OUTCOME", "/outcome", plain),
+            ("QUEUE", "/queue", plain),
+        ],
+    );
+    with_key(text, calls, &CALL_PARTS)
+}
+
+/// Explains the causes that a table shows.
+fn with_key(mut text: String, rows: &[Value], causes: &[(&str, &str)]) -> String {
     text.push('\n');
-    let shown = |cause: &str| requests.iter().any(|request| parts(request).contains(cause));
+    let shown = |cause: &str| rows.iter().any(|row| parts(row).contains(cause));
     text.extend(
-        CAUSES.iter().filter(|(cause, _)| shown(cause)).map(|(cause, meaning)| format!("{cause}: {meaning}\n")),
+        causes.iter().filter(|(cause, _)| shown(cause)).map(|(cause, meaning)| format!("{cause}: {meaning}\n")),
     );
     text
 }

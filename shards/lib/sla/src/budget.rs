@@ -76,7 +76,7 @@ impl Budget {
         let hour =
             Hour { target: self.target, since_us: self.since_us, read_us: now_us, now_us, minutes: minutes.collect() };
         let [last_5m, last_1h] = hour.windows();
-        (Compliance { target: self.target, total: self.total, last_5m, last_1h, overdue }, hour)
+        (Compliance { target: self.target, total: self.total, last_5m, last_1h, overdue, calls_1h: Tally::default() }, hour)
     }
 }
 
@@ -97,6 +97,8 @@ pub struct Compliance {
     pub last_1h: Tally,
     /// Messages that are too late already and still wait, once for each consumer group. `None` if that is not known.
     pub overdue: Option<u64>,
+    /// Beside a target on deliveries: the queue's calls of the last hour, of which those that have failed count as missed.
+    pub calls_1h: Tally,
 }
 
 impl std::ops::AddAssign for Compliance {
@@ -104,6 +106,7 @@ impl std::ops::AddAssign for Compliance {
         self.total = self.total.plus(other.total);
         self.last_5m = self.last_5m.plus(other.last_5m);
         self.last_1h = self.last_1h.plus(other.last_1h);
+        self.calls_1h = self.calls_1h.plus(other.calls_1h);
         self.overdue = self.overdue.zip(other.overdue).map(|(one, other)| one + other);
     }
 }
@@ -146,11 +149,18 @@ impl Compliance {
         self.target.burn_rate(window.missed + overdue, window.messages + overdue)
     }
 
+    /// How many times as many calls have failed as the target allows.
+    #[must_use]
+    pub fn calls_burn_rate(&self) -> f64 {
+        self.target.burn_rate(self.calls_1h.missed, self.calls_1h.messages)
+    }
+
     /// Orders queues from the best to the worst.
     #[must_use]
     pub fn urgency(&self) -> (State, u64) {
+        let of_calls = if self.calls_burn_rate() > 1.0 { State::Burning } else { State::Idle };
         // Numbers that are not negative have the order of their bits.
-        (self.state(), self.burn_rate(self.last_5m).to_bits())
+        (self.state().max(of_calls), self.burn_rate(self.last_5m).to_bits())
     }
 
     /// The verdict.

@@ -5,7 +5,7 @@ use std::{ops::AddAssign, sync::Arc};
 use queen_ids::TenantId;
 
 use crate::{
-    Compliance, Hour, Tally, Target,
+    Calls, Compliance, Hour, Tally, Target,
     budget::Budget,
     rates::{RateWindow, Rates},
 };
@@ -14,13 +14,20 @@ use crate::{
 pub const BOUNDS_US: [u64; 11] =
     [250, 1_000, 2_500, 5_000, 10_000, 25_000, 100_000, 500_000, 2_500_000, 15_000_000, 300_000_000];
 
+/// Times by [`BOUNDS_US`]. The last bucket has those above all bounds.
+pub type Histogram = [u64; BOUNDS_US.len() + 1];
+
+pub(crate) fn bucket_of(time_us: u64) -> usize {
+    BOUNDS_US.iter().take_while(|&&bound_us| bound_us < time_us).count()
+}
+
 /// What has gone through a queue at this broker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
     /// What was pushed.
     pub pushed: Size,
-    /// First deliveries to each group, by [`BOUNDS_US`]. The last bucket has those above all bounds.
-    pub deliveries: [u64; BOUNDS_US.len() + 1],
+    /// First deliveries to each group, by their waits.
+    pub deliveries: Histogram,
     /// The sum of their waits.
     pub waited_us: u64,
     /// Leases that have expired: of a durable partition, or of an ephemeral message.
@@ -67,6 +74,8 @@ pub struct Reading {
     pub queue: Arc<str>,
     /// What has gone through it.
     pub traffic: Traffic,
+    /// Its calls, if it has had any.
+    pub calls: Option<Box<Calls>>,
     /// What it holds, if its engine knows that.
     pub size: Option<Size>,
     /// How well it keeps its target, if it has one.
@@ -81,13 +90,20 @@ pub struct Reading {
 
 /// Adds the reading of another part of the same queue.
 impl AddAssign for Reading {
-    fn add_assign(&mut self, Self { traffic, size, sla, hour, .. }: Self) {
+    fn add_assign(&mut self, Self { traffic, calls, size, sla, hour, .. }: Self) {
+        if let Some(calls) = calls {
+            **self.calls.get_or_insert_default() += *calls;
+        }
         self.traffic.pushed += traffic.pushed;
         self.traffic.expired_leases += traffic.expired_leases;
         self.traffic.refused_pushes += traffic.refused_pushes;
         self.traffic.deliveries.iter_mut().zip(traffic.deliveries).for_each(|(sum, count)| *sum += count);
         self.traffic.waited_us = self.traffic.waited_us.saturating_add(traffic.waited_us);
         self.size.iter_mut().zip(size).for_each(|(sum, size)| *sum += size);
+        // The parts learn of a new target one after the other.
+        if self.sla.map(|own| own.target) != sla.map(|other| other.target) {
+            return;
+        }
         self.sla.iter_mut().zip(sla).for_each(|(sum, sla)| *sum += sla);
         self.hour.iter_mut().zip(hour).for_each(|(sum, hour)| sum.merge(&hour, Tally::plus));
     }
@@ -137,18 +153,23 @@ impl Meter {
     #[inline]
     pub fn delivered(&mut self, messages: u64, waited_us: u64, now_us: u64) {
         self.window.advance(&self.traffic, now_us);
-        self.traffic.deliveries[BOUNDS_US.iter().take_while(|&&bound_us| bound_us < waited_us).count()] += messages;
+        self.traffic.deliveries[bucket_of(waited_us)] += messages;
         self.traffic.waited_us = self.traffic.waited_us.saturating_add(waited_us.saturating_mul(messages));
-        if let Some(budget) = &mut self.budget {
+        if let Some(budget) = self.budget_of_deliveries() {
             budget.count(messages, waited_us > budget.target().within_us(), now_us);
         }
     }
 
     /// Counts messages that a group will never get.
     pub fn dropped(&mut self, messages: u64, now_us: u64) {
-        if let Some(budget) = &mut self.budget {
+        if let Some(budget) = self.budget_of_deliveries() {
             budget.count(messages, true, now_us);
         }
+    }
+
+    /// A budget for replies stays empty here. [`CallMeter`](crate::CallMeter)s add to its reading.
+    fn budget_of_deliveries(&mut self) -> Option<&mut Budget> {
+        self.budget.as_deref_mut().filter(|budget| !budget.target().is_on_replies())
     }
 
     /// The queue's recent rates.
@@ -175,6 +196,7 @@ impl Meter {
             tenant,
             queue,
             traffic: self.traffic,
+            calls: None,
             size: None,
             sla,
             hour,

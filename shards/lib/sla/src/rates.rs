@@ -4,7 +4,7 @@ use std::iter::Sum;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Traffic;
+use crate::{Calls, Histogram, Traffic};
 
 /// Rates are averages over the current period and the one before.
 const PERIOD_US: u64 = 10_000_000;
@@ -27,6 +27,45 @@ pub struct Rates {
     /// Refused pushes. An older broker does not send them.
     #[serde(default)]
     pub refused: f64,
+    /// The counters behind them. An older broker does not send them either.
+    #[serde(default)]
+    pub counts: Counts,
+}
+
+/// What has gone through a queue since it is measured.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Counts {
+    /// Pushed messages.
+    pub pushed: u64,
+    /// Refused pushes.
+    pub refused: u64,
+    /// First deliveries to each group, by their waits.
+    pub deliveries: Histogram,
+    /// Calls with a reply, by the time that they took.
+    pub replies: Histogram,
+    /// Calls without one.
+    pub failed_calls: u64,
+}
+
+impl Counts {
+    fn plus(self, other: Self) -> Self {
+        Self {
+            pushed: self.pushed + other.pushed,
+            refused: self.refused + other.refused,
+            deliveries: std::array::from_fn(|at| self.deliveries[at] + other.deliveries[at]),
+            replies: std::array::from_fn(|at| self.replies[at] + other.replies[at]),
+            failed_calls: self.failed_calls + other.failed_calls,
+        }
+    }
+}
+
+impl Rates {
+    /// The same with these calls in its counts.
+    #[must_use]
+    pub fn with_calls(self, calls: &Calls) -> Self {
+        let (replies, failed_calls) = (calls.replies, calls.failures().map(|(_, count)| count).sum());
+        Self { counts: Counts { replies, failed_calls, ..self.counts }, ..self }
+    }
 }
 
 impl Sum for Rates {
@@ -36,6 +75,7 @@ impl Sum for Rates {
             pushed_bytes: sum.pushed_bytes + part.pushed_bytes,
             delivered: sum.delivered + part.delivered,
             refused: sum.refused + part.refused,
+            counts: sum.counts.plus(part.counts),
         })
     }
 }
@@ -83,7 +123,9 @@ impl RateWindow {
         self.advance(traffic, now_us);
         let (counts, span_us) = (counts(traffic), now_us.saturating_sub(self.previous.at_us).max(SPAN_US_MIN));
         let rate = |at: usize| (counts[at] - self.previous.counts[at]) as f64 * 1e6 / span_us as f64;
-        Rates { pushed: rate(0), pushed_bytes: rate(1), delivered: rate(2), refused: rate(3) }
+        let (&Traffic { deliveries, .. }, [pushed, _, _, refused]) = (traffic, counts);
+        let totals = Counts { pushed, refused, deliveries, ..Counts::default() };
+        Rates { pushed: rate(0), pushed_bytes: rate(1), delivered: rate(2), refused: rate(3), counts: totals }
     }
 }
 
@@ -104,16 +146,17 @@ mod tests {
     #[test]
     fn a_steady_rate_is_right_from_the_first_second_and_falls_to_zero_after_it() {
         let mut meter = Meter::default();
+        let rates = |meter: &Meter, at_s: u64| Rates { counts: Counts::default(), ..meter.rates(at_s * SECOND_US) };
         for second in 103..148 {
             meter.pushed(Size { messages: 5, bytes: 50 }, second * SECOND_US);
             meter.delivered(2, 0, second * SECOND_US);
             assert_eq!(
-                meter.rates((second + 1) * SECOND_US),
-                Rates { pushed: 5.0, pushed_bytes: 50.0, delivered: 2.0, refused: 0.0 }
+                rates(&meter, second + 1),
+                Rates { pushed: 5.0, pushed_bytes: 50.0, delivered: 2.0, ..Rates::default() }
             );
         }
-        assert_eq!(meter.rates(168 * SECOND_US), Rates::default());
+        assert_eq!(rates(&meter, 168), Rates::default());
         meter.delivered(30, 0, 500 * SECOND_US);
-        assert_eq!(meter.rates(505 * SECOND_US), Rates { delivered: 2.0, ..Rates::default() });
+        assert_eq!(rates(&meter, 505), Rates { delivered: 2.0, ..Rates::default() });
     }
 }

@@ -19,29 +19,46 @@ const UNITS: [(&str, u64); 7] = [
     ("µs", 1),
 ];
 
-/// The share of messages that has to be delivered within a time, written like `99.9% within 5ms`.
+/// The share of messages that has to be delivered within a time, written like `99.9% within 5ms`. With `replied` before `within`,
+/// it is the share of calls that has to get a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Target {
     share_ppm: u64,
     within_us: u64,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_on_replies: bool,
 }
 
 impl Target {
     /// What [`parse`](Self::parse) takes, for errors.
     pub const EXPECTED: &str = "a target like \"99.9% within 5ms\": from 0.0001% to 99.9999%, and from 1us to 24h \
-        in us, ms, s, min or h";
+        in us, ms, s, min or h. Only an ephemeral queue takes one on calls, like \"99.9% replied within 20ms\"";
 
     /// Reads a target. Spaces between its parts do not matter.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (percent, rest) = text.split_once('%')?;
-        let time = rest.trim().strip_prefix("within")?;
+        let after_replied = rest.trim().strip_prefix("replied");
+        let time = after_replied.unwrap_or(rest).trim().strip_prefix("within")?;
         let (number, unit) = time.split_at(time.find(char::is_alphabetic)?);
         let &(_, unit_us) = UNITS.iter().find(|(name, _)| *name == unit)?;
         Some(Self {
             share_ppm: scaled(percent, PPM_PER_PERCENT).filter(|ppm| (1..MILLION).contains(ppm))?,
             within_us: scaled(number, unit_us).filter(|us| (1..=WITHIN_MAX_US).contains(us))?,
+            is_on_replies: after_replied.is_some(),
         })
+    }
+
+    /// The same for a queue that takes no calls.
+    #[must_use]
+    pub fn parse_on_deliveries(text: &str) -> Option<Self> {
+        Self::parse(text).filter(|target| !target.is_on_replies)
+    }
+
+    /// Whether it counts calls instead of deliveries.
+    #[must_use]
+    pub fn is_on_replies(self) -> bool {
+        self.is_on_replies
     }
 
     /// The longest wait that is in time.
@@ -75,7 +92,8 @@ fn scaled(number: &str, scale: u64) -> Option<u64> {
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (unit, unit_us) = UNITS.iter().find(|(_, us)| self.within_us.is_multiple_of(*us)).expect("one unit is 1");
-        write!(f, "{}% within {}{unit}", self.share_ppm as f64 / PPM_PER_PERCENT as f64, self.within_us / unit_us)
+        let (percent, replied) = (self.share_ppm as f64 / PPM_PER_PERCENT as f64, self.is_on_replies.then_some(" replied"));
+        write!(f, "{percent}%{} within {}{unit}", replied.unwrap_or_default(), self.within_us / unit_us)
     }
 }
 
@@ -89,6 +107,7 @@ mod tests {
             (" 99.90 % within 5 ms ", "99.9% within 5ms"),
             ("99.9999%within0.25ms", "99.9999% within 250us"),
             ("50% within 1.5h", "50% within 90min"),
+            ("99 %replied  within 20 ms", "99% replied within 20ms"),
             ("0.0001% within 1µs", "0.0001% within 1us"),
         ] {
             assert_eq!(Target::parse(given).expect(given).to_string(), written);

@@ -45,6 +45,8 @@ const MESSAGE: Kind = shape(
         always("attempts", Count, "The number of deliveries to this group, with this one."),
         always("payload", Any, "The JSON value, exactly as it was pushed."),
         maybe("replyTo", Text, "If it is a request: the inbox to push the reply to."),
+        maybe("deadlineMs", Count, "If it is a request with a deadline: the milliseconds that are left."),
+        maybe("headers", Any, "Its headers, an object of strings, if it has any."),
     ],
 );
 
@@ -74,7 +76,7 @@ pub(crate) const ACKED: Kind = shape(
 );
 
 pub(crate) const REPLY: Kind =
-    shape("EphemeralReply", "The reply to a request.", &[always("reply", Any, "The payload of the reply.")]);
+    shape("EphemeralReply", "The reply to a request.", &[always("reply", Any, "The payload of the reply."), maybe("headers", Any, "Its headers, an object of strings, if it has any.")]);
 
 const PART_PUSHED: Kind = shape(
     "ExchangePush",
@@ -114,7 +116,7 @@ const DECLARED_OPTIONS: Kind = shape(
         maybe("policy", OrNull(&POLICY), "What happens to a push that exceeds either."),
         maybe("ttlSeconds", OrNull(&Count), "The age at which a message is dropped."),
         maybe("leaseSeconds", OrNull(&Count), "How long a message waits for its ack."),
-        maybe("sla", OrNull(&Text), "The target for its deliveries."),
+        maybe("sla", OrNull(&Text), "The target for its deliveries or replies."),
         maybe("sharded", OrNull(&Boolean), "Whether its partitions are spread over all shards."),
         maybe("retryLimit", OrNull(&Count), "How often a message is delivered before it is dropped."),
         maybe(
@@ -178,7 +180,7 @@ const OPTIONS: Kind = shape(
         always("policy", POLICY, "What happens to a push that exceeds either."),
         always("ttlSeconds", Count, "The age at which a message is dropped; 0 keeps it."),
         always("leaseSeconds", Count, "How long a message waits for its ack."),
-        maybe("sla", Text, "The target for its deliveries, if it has one."),
+        maybe("sla", Text, "The target for its deliveries or replies, if it has one."),
         maybe("sharded", Boolean, "True if its partitions are spread over all shards."),
         always("retryLimit", Count, "How often a message is delivered before it is dropped."),
         always(

@@ -4,7 +4,7 @@ use super::{
     node::{HEALTH, LIVENESS, READINESS},
     shape::{
         Entry::{self, AllOf},
-        Kind::{self, Any, Boolean, Count, Either, Is, List, OrNull, Text, Time, Uuid, Word},
+        Kind::{self, Any, Boolean, Count, Either, Is, List, Object, OrNull, Text, Time, Uuid, Word},
         always, maybe, shape,
     },
 };
@@ -17,6 +17,33 @@ const HINT: Entry = maybe("hint", Text, "What was probably meant.");
 const FAILED: Entry = maybe("success", Is(false), "Always false.");
 
 pub(crate) const ERROR: Kind = shape("Error", "An error.", &[AllOf(MEMBERS), HINT]);
+
+pub(crate) const CALL: Kind = shape(
+    "CallError",
+    "A call that has ended without a reply, or with its worker's error.",
+    &[
+        AllOf(MEMBERS),
+        maybe(
+            "reason",
+            Word(&[
+                "timeout",
+                "handler_failed",
+                "reply_refused",
+                "dropped",
+                "too_late",
+                "no_worker",
+                "broker_stopped",
+                "cancelled",
+            ]),
+            "With `no_reply`: why.",
+        ),
+        maybe(
+            "workerError",
+            Object(&[always("code", Text, "For programs."), maybe("message", Text, "For people.")]),
+            "With `worker_error`: the `error` that the worker has pushed.",
+        ),
+    ],
+);
 
 pub(crate) const POP: Kind = shape(
     "PopError",

@@ -148,8 +148,8 @@ const SLA_WINDOW: Kind = shape(
     "SlaWindow",
     "How a target was kept in a span of time.",
     &[
-        always("messages", Count, "First deliveries to each group, and messages that were dropped before theirs."),
-        always("missed", Count, "Those among them that were late or dropped."),
+        always("messages", Count, "First deliveries to each group, and messages that were dropped before theirs. Or calls."),
+        always("missed", Count, "Those among them that were late, dropped or have failed."),
         always("burnRate", Number, "How many times as many are missed or overdue as the target allows."),
     ],
 );
@@ -174,6 +174,15 @@ const SLA: Kind = shape(
         ),
         always("last5m", SLA_WINDOW, "The last five minutes."),
         always("last1h", SLA_WINDOW, "The last hour."),
+        maybe(
+            "calls1h",
+            Object(&[
+                always("calls", Count, "Their number."),
+                always("failed", Count, "Those without a reply."),
+                always("burnRate", Number, "How many times as many that is as the target's percentage allows."),
+            ]),
+            "Beside a target on deliveries: the queue's calls of the last hour, if it has had any.",
+        ),
     ],
 );
 
@@ -299,6 +308,19 @@ const RATES: Kind = shape(
     ],
 );
 
+const COUNTS: Kind = shape(
+    "QueueCounts",
+    "What has gone through a queue since it is measured. A broker's part is gone when it restarts.",
+    &[
+        always("pushed", Count, "Pushed messages."),
+        always("refused", Count, "Pushes that it had no room for."),
+        always("failedCalls", Count, "Calls that have ended without a reply."),
+        always("boundsUs", List(&Count), "The upper bounds of the buckets below. Their last bucket has none."),
+        always("deliveries", List(&Count), "First deliveries to each group, by their waits."),
+        always("replies", List(&Count), "Calls with a reply, by the time that they took."),
+    ],
+);
+
 pub(crate) const QUEUE_VIEW: Kind = shape(
     "LiveQueueView",
     "One queue, over all members.",
@@ -306,6 +328,7 @@ pub(crate) const QUEUE_VIEW: Kind = shape(
         always("queue", Text, "Its name."),
         QUEUE_KIND,
         always("rates", OrNull(&RATES), "Null if a member measures the queue only from now on: ask again."),
+        always("counts", OrNull(&COUNTS), "Null if `rates` is."),
         always("sla", OrNull(&SLA), "Null if it has no target, or the broker is too busy to tell."),
         MISSING,
     ],
@@ -348,6 +371,28 @@ const SLOW_REQUEST: Kind = shape(
     ],
 );
 
+const SLOW_CALL: Kind = shape(
+    "SlowCall",
+    "A call that took long.",
+    &[
+        maybe("serverId", Text, "With `cluster=true`, the broker of its caller."),
+        always("atMs", Count, "When it ended, in milliseconds since 1970."),
+        TENANT,
+        always("queue", OrNull(&Text), "Its queue."),
+        always("outcome", Text, "`replied`, the `reason` of `no_reply`, or `refused` for any other error."),
+        always("totalUs", Count, "The time from its arrival to its end."),
+        always(
+            "partsUs",
+            OrNull(&Object(&[
+                always("queue", Count, "Waiting for a worker."),
+                always("worker", Count, "From its delivery to its end."),
+                always("peer", Count, "The way to the broker of its queue and back."),
+            ])),
+            "The parts of `totalUs`. Null until the broker of its queue has told them.",
+        ),
+    ],
+);
+
 pub(crate) const SLOW: Kind = shape(
     "SlowRequestList",
     "The slowest requests of a broker, or of the cluster.",
@@ -364,5 +409,6 @@ pub(crate) const SLOW: Kind = shape(
         always("windowSeconds", Count, "How long a request is kept."),
         always("thresholdUs", Count, "The time from which a request counts as slow."),
         always("requests", List(&SLOW_REQUEST), "The slowest first."),
+        always("calls", List(&SLOW_CALL), "The same for calls, with their waits."),
     ],
 );

@@ -48,6 +48,10 @@ impl Edge {
             if ask.options.names_sla {
                 edge.check_feature("sla", Feature::EphemeralSla).await?;
             }
+            if ask.options.sla.is_some_and(queen_sla::Target::is_on_replies) {
+                edge.check_feature("sla", Feature::ReplySla).await?;
+                edge.check_members_know(ask.key.tenant, Feature::ReplySla).await?;
+            }
             if ask.options.sharded.is_some() && !edge.is_sharded(ask.key.tenant, &ask.key.queue) {
                 edge.check_feature("sharded", Feature::ShardedQueues).await?;
                 edge.check_members_know(ask.key.tenant, Feature::ShardedQueues).await?;

@@ -59,11 +59,17 @@ impl Edge {
         };
         check_names(&request)?;
         let check = || call.guard.check(Write, Topic(request.queue));
-        let admission = self.admit_ephemeral(call, 1, request.payload.len(), check)?;
+        // A caller without the right cannot spend a queue's budget, and one that is sent on by a stop has not failed yet.
+        let count = |_: &ApiError| {
+            if call.guard.allows(Write, Topic(request.queue)) {
+                self.outlet.calls().refused(&self.new_call(&request));
+            }
+        };
+        let admission = self.admit_ephemeral(call, 1, request.payload.len(), check).inspect_err(count)?;
         if self.node.is_stopping() {
             return Err(ApiError::new(Code::EphemeralUnavailable, "The node is stopping; nothing was pushed"));
         }
-        let permit = self.park_permit(call.tenant)?;
+        let permit = self.park_permit(call.tenant).inspect_err(count)?;
         if request.reply_to.is_none() {
             self.note_owner(Some(self.owner(request.tenant, request.queue, request.partition)));
         }
@@ -83,7 +89,7 @@ impl Edge {
         };
         let operation = match request.reply_to {
             Some(name) if inbox_owner != Owner::Local || self.home(request.tenant, name) != self.id() => {
-                self.route_request(&inbox_owner, Box::new(ask(name)), permit)?
+                self.route_request(&inbox_owner, Box::new(ask(name)), permit).inspect_err(count)?
             }
             _ => {
                 let waiter = add_waiter();

@@ -64,6 +64,13 @@ const REPLY_TIMEOUT: Field = field(
     Integer(1),
     "The longest wait for the reply in milliseconds; 30,000 by default, and capped at 300,000.",
 );
+const DEADLINE: Field = field(
+    "deadline",
+    Integer(1),
+    "Like `timeout`, but the message leaves its queue when the call ends. With both, the shorter one counts.",
+);
+const FAIL_FAST: Field = field("failFast", Boolean, "Whether the call fails at once if its queue has no worker.");
+const EPHEMERAL_HEADERS: Field = field("headers", Object(&[]), "The message's headers, as strings.");
 const AUTO_ACK: Field = field(
     "autoAck",
     Boolean,
@@ -97,9 +104,19 @@ pub(crate) const QUEUES: &[Field] = &[
     CLUSTER,
 ];
 
+const EPHEMERAL_MESSAGE: &[Field] = &[
+    field("payload", Any, "Any JSON value. It arrives exactly as it was sent. Required, unless there is an `error`."),
+    EPHEMERAL_HEADERS,
+    field(
+        "error",
+        Object(&[required("code", Text, "For programs."), field("message", Text, "For people.")]),
+        "In a push to an inbox: the worker's error, in place of `payload`.",
+    ),
+];
+
 /// The body of an ephemeral push.
 pub(crate) const PUSH: &[Field] =
-    &[QUEUE, PARTITION, required("messages", Objects(&[PAYLOAD]), "The messages, in order; at most 10,000.")];
+    &[QUEUE, PARTITION, required("messages", Objects(EPHEMERAL_MESSAGE), "The messages, in order; at most 10,000.")];
 
 /// The body of an ephemeral ack.
 pub(crate) const ACK: &[Field] = &[
@@ -126,7 +143,10 @@ pub(crate) const REQUEST: &[Field] = &[
     QUEUE,
     PARTITION,
     PAYLOAD,
+    EPHEMERAL_HEADERS,
+    DEADLINE,
     REPLY_TIMEOUT,
+    FAIL_FAST,
     field("replyTo", Text, "An inbox that the requester chooses, a name under `_inbox.`."),
 ];
 
@@ -138,7 +158,7 @@ const CALL_ID: Field = required(
 
 /// The body of a batch of requests.
 pub(crate) const REQUESTS: &[Field] = &[
-    required("requests", Objects(&[CALL_ID, QUEUE, PARTITION, PAYLOAD, REPLY_TIMEOUT]), "At most 10,000."),
+    required("requests", Objects(&[CALL_ID, QUEUE, PARTITION, PAYLOAD, EPHEMERAL_HEADERS, DEADLINE, REPLY_TIMEOUT, FAIL_FAST]), "At most 10,000."),
     field(
         "pipelined",
         Boolean,
@@ -171,7 +191,7 @@ const EPHEMERAL_OPTIONS: Kind = Object(&[
     field("ttlSeconds", Integer(0), "The age at which a message is dropped; 0 keeps it."),
     field("leaseSeconds", Integer(0), "How long a message waits for its ack before it comes back."),
     field("retryLimit", Integer(0), "How many times a message is delivered before it is dropped; 0 means the default."),
-    SLA,
+    Field { meaning: "A target for the time from push to delivery, such as `99.9% within 5ms`, or for calls, such as `99.9% replied within 20ms`.", ..SLA },
     field("sharded", Boolean, "Whether its partitions are spread over all shards. This is fixed once it is declared."),
     field(
         "windowBuffer",

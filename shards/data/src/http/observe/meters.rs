@@ -8,7 +8,7 @@ use std::{cmp::Reverse, collections::BTreeSet, fmt::Display};
 use queen_contracts::ranking::QueueKind;
 use queen_coop as coop;
 use queen_ids::TenantId;
-use queen_sla::{BOUNDS_US, Compliance, Reading, Size, Tally};
+use queen_sla::{BOUNDS_US, Compliance, Histogram, Reading, Size, Tally};
 
 use super::{exposition::Page, queues::Label};
 use crate::shard::{
@@ -51,6 +51,7 @@ impl MetersReport {
         let (named, rest) = self.meters.readings.split_at(self.names_max.min(self.meters.readings.len()));
         let named: Vec<_> = named.iter().map(|(kind, of)| (self.labels(*kind, of.tenant, &of.queue), &**of)).collect();
         traffic(page, &named);
+        calls(page, &named);
         self.sizes(page, shards);
         targets(page, &named);
         burn_rates(page, &named, rest);
@@ -127,16 +128,38 @@ fn traffic(page: &mut Page, named: &[(Labels, &Reading)]) {
     page.family(name, "counter", help);
     named.iter().for_each(|(labels, of)| labels.sample(page, name, None, of.traffic.refused_pushes));
     let help = "As queen_delivery_seconds, for one queue and without its delayedProcessing.";
-    page.family("queen_queue_delivery_seconds", "histogram", help);
+    let deliveries = named.iter().map(|(labels, of)| (labels, of.traffic.deliveries, of.traffic.waited_us));
+    histograms(page, "queen_queue_delivery_seconds", help, deliveries);
+}
+
+fn calls(page: &mut Page, named: &[(Labels, &Reading)]) {
+    let called = || named.iter().filter_map(|(labels, of)| Some((labels, of.calls.as_deref()?)));
+    let name = "queen_queue_calls_total";
+    page.family(name, "counter", "Calls to the queue that have ended, at the broker of their callers.");
+    called().for_each(|(labels, calls)| labels.sample(page, name, None, calls.count()));
+    let name = "queen_queue_call_failures_total";
+    let help = "Those without a reply, by the reason of no_reply, or refused for any other error. A worker's own error is a reply.";
+    page.family(name, "counter", help);
+    for (labels, calls) in called() {
+        calls.failures().for_each(|(end, count)| labels.sample(page, name, Some(("reason", &end.word())), count));
+    }
+    let replies = called().map(|(labels, calls)| (labels, calls.replies, calls.replied_us));
+    histograms(page, "queen_queue_reply_seconds", "The time from a call's arrival to its reply.", replies);
+}
+
+/// Each queue comes with its buckets, and their sum in microseconds.
+fn histograms<'l>(page: &mut Page, name: &str, help: &str, queues: impl Iterator<Item = (&'l Labels, Histogram, u64)>) {
+    page.family(name, "histogram", help);
+    let [bucket_name, sum_name, count_name] = ["bucket", "sum", "count"].map(|part| format!("{name}_{part}"));
     let bounds: Vec<_> = BOUNDS_US.iter().map(|&us| (us as f64 / 1e6).to_string()).chain(["+Inf".to_owned()]).collect();
-    for (labels, Reading { traffic, .. }) in named {
+    for (labels, buckets, sum_us) in queues {
         let mut at_most = 0;
-        for (bound, count) in bounds.iter().zip(traffic.deliveries) {
+        for (bound, count) in bounds.iter().zip(buckets) {
             at_most += count;
-            labels.sample(page, "queen_queue_delivery_seconds_bucket", Some(("le", bound)), at_most);
+            labels.sample(page, &bucket_name, Some(("le", bound)), at_most);
         }
-        labels.sample(page, "queen_queue_delivery_seconds_sum", None, traffic.waited_us as f64 / 1e6);
-        labels.sample(page, "queen_queue_delivery_seconds_count", None, at_most);
+        labels.sample(page, &sum_name, None, sum_us as f64 / 1e6);
+        labels.sample(page, &count_name, None, at_most);
     }
 }
 
@@ -157,13 +180,14 @@ fn targets(page: &mut Page, named: &[(Labels, &Reading)]) {
         "queen_queue_sla_messages_total",
         "counter",
         "First deliveries to each group since the target was set, plus messages that were dropped, removed or skipped \
-         before delivery.",
+         before delivery. With a target on replies, calls.",
         |sla| Some(sla.total.messages as f64),
     );
     family(
         "queen_queue_sla_missed_total",
         "counter",
-        "Messages that were delivered too late, or were dropped, removed or skipped before delivery.",
+        "Messages that were delivered too late, or were dropped, removed or skipped before delivery. With a target on replies, \
+         calls that were late or have failed.",
         |sla| Some(sla.total.missed as f64),
     );
     family(

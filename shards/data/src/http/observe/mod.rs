@@ -18,6 +18,7 @@ mod prometheus;
 mod queues;
 mod scope;
 mod slow;
+mod slow_calls;
 mod tier;
 mod transactions;
 

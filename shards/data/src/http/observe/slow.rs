@@ -1,6 +1,7 @@
 //! `/api/v1/slow`: the slowest requests of a broker or a cluster. It needs nothing of the store, which may be what is slow.
 
 use std::{
+    cmp::Reverse,
     rc::Rc,
     sync::Arc,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
@@ -20,7 +21,7 @@ use queen_wire::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::scope::Scope;
+use super::{scope::Scope, slow_calls::append_call};
 use crate::{
     http::{
         handler::{ApiError, Call, Edge, HandlerResult, Reply, append_array},
@@ -28,8 +29,9 @@ use crate::{
     },
     shard::{
         live::{
+            LiveAsk,
             cluster::ClusterClock,
-            slow::{ClusterSlow, SlowRow},
+            slow::{ClusterSlow, SlowCallRow, SlowRow},
         },
         protocol::{Answer, Ask, payload_of},
     },
@@ -56,6 +58,8 @@ pub(crate) struct SlowList {
     now_ms: i64,
     threshold: Duration,
     rows: Vec<SlowRow>,
+    #[serde(default)]
+    calls: Vec<SlowCallRow>,
 }
 
 impl Question for SlowQuestion {
@@ -79,9 +83,10 @@ impl Edge {
                 Scope::Member(id) => (edge.ask_member(&id, &SlowQuestion { limit }).await?, id.into()),
                 Scope::Cluster => return edge.slowest_of_cluster(limit, shows_names).await,
             };
-            let reply = Reply::list(list.rows.len(), |body| {
+            let reply = Reply::list(list.rows.len() + list.calls.len(), |body| {
                 append_head(body, &id, list.now_ms, list.threshold);
                 append_array(body, "requests", &list.rows, |body, row| append_row(body, row, shows_names));
+                append_array(body, "calls", &list.calls, |body, row| append_call(body, row, shows_names));
             });
             Ok(reply.await)
         }))
@@ -89,16 +94,24 @@ impl Edge {
 
     async fn slowest_here(&self, limit: usize) -> Result<SlowList, ApiError> {
         let (asked_ms, mut requests) = (unix_ms(), self.slow.slowest(limit));
+        let mut calls = self.outlet.calls().slow().recent(Instant::now());
         for shard in (0..self.lanes.shards() as ShardId).filter(|shard| *shard != self.id()) {
             requests.extend(payload_of!(Answer::Slowest, self.ask(shard, Ask::Slowest { limit })?.await.answer));
+            let asked = self.ask(shard, Ask::Live(Box::new(LiveAsk::SlowCalls)))?;
+            calls.extend(payload_of!(Answer::SlowCalls, asked.await.answer));
+            calls.sort_by_key(|call| Reverse(call.took));
+            calls.truncate(limit);
         }
         let (now, since_1970) = (Instant::now(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
+        let (at, has_tenants) = (|ended| since_1970.saturating_sub(now - ended), self.node.config.tenancy_header);
         let row = |request: SlowRequest| {
-            let ended = since_1970.saturating_sub(now - request.ended);
-            SlowRow::of(request, ended, self.node.config.tenancy_header)
+            let ended = at(request.ended);
+            SlowRow::of(request, ended, has_tenants)
         };
+        calls.sort_by_key(|call| Reverse(call.took));
+        let calls = calls.iter().take(limit).map(|call| SlowCallRow::of(call, at(call.ended), has_tenants)).collect();
         let rows = select(requests, limit).into_iter().map(row).collect();
-        Ok(SlowList { asked_ms, now_ms: since_1970.as_millis() as i64, threshold: self.slow.threshold(), rows })
+        Ok(SlowList { asked_ms, now_ms: since_1970.as_millis() as i64, threshold: self.slow.threshold(), rows, calls })
     }
 
     async fn slowest_of_cluster(self: &Rc<Self>, limit: usize, shows_names: bool) -> Result<Reply, ApiError> {
@@ -110,13 +123,17 @@ impl Edge {
             self.gather_slow(limit).await
         };
         let (id, threshold) = (self.server_id(), self.slow.threshold());
-        let reply = Reply::list(slow.rows.len(), |body| {
+        let reply = Reply::list(slow.rows.len() + slow.calls.len(), |body| {
             append_head(body, &id, unix_ms() + slow.correction_ms, threshold);
             body.extend_from_slice(&slow.brokers_json);
             let rows = select_by(Vec::from_iter(&slow.rows), limit, |(_, row)| row.parts());
             append_array(body, "requests", rows, |body, (id, row)| {
                 member(body, "serverId").text(id);
                 append_row(body, row, shows_names);
+            });
+            append_array(body, "calls", slow.calls.iter().take(limit), |body, (id, row)| {
+                member(body, "serverId").text(id);
+                append_call(body, row, shows_names);
             });
         });
         Ok(reply.await)
@@ -137,7 +154,7 @@ impl Edge {
 
 fn merge(reports: Vec<MemberReport<SlowList>>, asked_ms: i64, limit: usize) -> ClusterSlow {
     let clock = ClusterClock::of(reports.iter().flat_map(|of| &of.report).map(|list| list.asked_ms - asked_ms));
-    let (mut brokers_json, mut rows) = (Vec::new(), Vec::new());
+    let (mut brokers_json, mut rows, mut calls) = (Vec::new(), Vec::new(), Vec::new());
     member(&mut brokers_json, "cluster").boolean(true);
     let answered = reports.iter().filter(|of| of.report.is_ok());
     member(&mut brokers_json, "brokers").array(answered, |of, value| value.text(&of.id));
@@ -154,8 +171,15 @@ fn merge(reports: Vec<MemberReport<SlowList>>, asked_ms: i64, limit: usize) -> C
             rows.push((Arc::clone(&id), row));
         }
         rows = select_by(rows, limit, |(_, row)| row.parts());
+        for mut call in list.calls {
+            coop::spend(1);
+            call.at_ms = call.at_ms.saturating_add_signed(correction_ms);
+            calls.push((Arc::clone(&id), call));
+        }
+        calls.sort_by_key(|(_, call)| Reverse(call.total_us));
+        calls.truncate(limit);
     }
-    ClusterSlow { finished: Instant::now(), correction_ms: clock.correction_ms(0, 0), brokers_json, rows }
+    ClusterSlow { finished: Instant::now(), correction_ms: clock.correction_ms(0, 0), brokers_json, rows, calls }
 }
 
 fn append_head(body: &mut Vec<u8>, id: &str, now_ms: i64, threshold: Duration) {

@@ -66,6 +66,7 @@ const OWN_FILES: &[File] = &[
     ("table.js", ContentType::JavaScript, include_str!("web/table.js")),
     ("token.js", ContentType::JavaScript, include_str!("web/token.js")),
     ("traffic.js", ContentType::JavaScript, include_str!("web/traffic.js")),
+    ("trends.js", ContentType::JavaScript, include_str!("web/trends.js")),
     ("watch.js", ContentType::JavaScript, include_str!("web/watch.js")),
 ];
 

@@ -105,10 +105,11 @@ routes! {
         answer Json(&ephemeral::ACKED), 200 r#"{"results":[{"id":"e:1a22af92e9b69b56:Default:0","outcome":"acked"}]}"#;
     /// Adds a message to a queue and waits for the reply to it.
     Request "request" Ephemeral Post ["/api/v1/ephemeral/request"], body REQUEST,
-        => request(call), role ReadWrite, audit No, quota Produce, rights [Queue(Write)],
+        => request(call), role ReadWrite, audit No, quota Produce, rights [Queue(Write)], errors [422, 504] CALL,
         answer Json(&ephemeral::REPLY), 200 r#"{"reply":{"squared":49}}"#;
     /// Makes many requests at once. The response has a line for each as soon as it ends, in any order: `id` and `reply`, or `id`,
-    /// `status`, `error`, `code` and maybe `retryAfterMs`.
+    /// `status` and the members of the error, maybe with `retryAfterMs`. A broker that stops sends the line `{"stopping":true}`:
+    /// make further calls elsewhere.
     Requests "requests" Ephemeral Post ["/api/v1/ephemeral/requests"], body REQUESTS,
         => requests(call), role ReadWrite, audit No, quota Produce, rights [Parts] as "Write on the queue of each request",
         answer Text(&["application/x-ndjson"]), 200 "";
@@ -662,11 +663,11 @@ routes! {
     /// Shows the rates and the SLA of one queue in the whole cluster. The rates of a queue that does not exist are 0.
     LiveQueue "live_queue" Durable Read ["/api/v1/live/queue"], query LIVE_QUEUE, tags [OfPage],
         => live_queue(call), role Read, audit No, quota No, rights [Queue(Describe)],
-        answer Json(&live::QUEUE_VIEW), 200 r#"{"queue":"orders","kind":"durable","rates":{"pushed":12.5,"pushedBytes":1300,"delivered":12.1,"refused":0},"sla":null,"missing":[]}"#;
+        answer Json(&live::QUEUE_VIEW), 200 r#"{"queue":"orders","kind":"durable","rates":{"pushed":12.5,"pushedBytes":1300,"delivered":12.1,"refused":0},"counts":{"pushed":250,"refused":0,"failedCalls":0,"boundsUs":[250,1000],"deliveries":[240,2,0],"replies":[0,0,0]},"sla":null,"missing":[]}"#;
     /// Lists this broker's slowest requests of the last ten minutes, the slowest first, with where their time went.
     Slow "slow" Node Read ["/api/v1/slow"], query SLOW, tags [NamesQueues, OfPage],
         => slow_requests(call), role Read, audit No, quota No, rights [],
-        answer Json(&live::SLOW), 200 r#"{"serverId":"a","nowMs":1796017304750,"windowSeconds":600,"thresholdUs":1000,"requests":[{"atMs":1796017301200,"shard":0,"protocol":"http","route":"durable_push","tenant":null,"queue":"orders","bytes":120,"totalUs":5000,"waitedUs":0,"cause":"store","partsUs":{"turn":0,"work":10,"lane":0,"store":4990,"socket":0,"kernel":0,"peer":0}}]}"#;
+        answer Json(&live::SLOW), 200 r#"{"serverId":"a","nowMs":1796017304750,"windowSeconds":600,"thresholdUs":1000,"requests":[{"atMs":1796017301200,"shard":0,"protocol":"http","route":"durable_push","tenant":null,"queue":"orders","bytes":120,"totalUs":5000,"waitedUs":0,"cause":"store","partsUs":{"turn":0,"work":10,"lane":0,"store":4990,"socket":0,"kernel":0,"peer":0}}],"calls":[]}"#;
     /// Shows the metrics in the text format of Prometheus. By default it is in `JWT_SKIP_PATHS`, and needs no token.
     /// If tokens are required, it names queues only to a caller with one.
     Prometheus "prometheus" Node Read ["/metrics/prometheus"], tags [NamesQueues],

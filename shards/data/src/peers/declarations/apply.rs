@@ -25,6 +25,7 @@ impl Peers {
         let applied = self.engine.borrow_mut().configure(now_ms, tenant, queue, options, &mut &self.outlet);
         self.node.plain_topics.note_queue(queen_fabric::slice::slice(tenant, queue));
         if applied.is_ok() {
+            self.node.targets.set(tenant, queue, options.sla);
             self.configure_parts(tenant, queue, options);
         }
         self.timers.rearm(self);

@@ -43,6 +43,7 @@ impl Shard {
         while !self.engine.borrow().read_meters(selection, &mut scan, &mut readings) {
             rt::yield_if_spent().await;
         }
+        self.outlet.calls().read(selection, self.clock.engine_micros(Instant::now()), &mut readings).await;
         readings
     }
 
@@ -72,9 +73,14 @@ impl Shard {
 
 fn ranked(pages: Vec<(QueueKind, Vec<Reading>)>) -> Vec<QueueReading> {
     let (mut sums, mut ranks) = (BTreeMap::<_, (usize, Box<Reading>)>::new(), BTreeMap::new());
+    let mut of_calls = Vec::new();
     for (page, (kind, readings)) in pages.into_iter().enumerate() {
         for reading in readings {
             coop::spend(1);
+            if reading.calls.is_some() {
+                coop::push(&mut of_calls, reading);
+                continue;
+            }
             match sums.entry((Arc::clone(&reading.queue), kind, reading.tenant)) {
                 Entry::Vacant(place) => drop(place.insert((page, Box::new(reading)))),
                 // Each shard has a part of a sharded queue. Any other was deleted and made again during a scan.
@@ -87,11 +93,19 @@ fn ranked(pages: Vec<(QueueKind, Vec<Reading>)>) -> Vec<QueueReading> {
             }
         }
     }
+    // They come last, because the engine says which target a queue has.
+    for reading in of_calls {
+        coop::spend(1);
+        let (tenant, queue) = (reading.tenant, Arc::clone(&reading.queue));
+        let sum = sums.entry((Arc::clone(&queue), QueueKind::Ephemeral, tenant));
+        *sum.or_insert_with(|| (0, Box::new(Reading { tenant, queue, ..Reading::default() }))).1 += reading;
+    }
     for (name, (_, reading)) in sums {
         coop::spend(1);
         let (kind, urgency) = (name.1, reading.sla.map(|sla| sla.urgency()));
         let has_refused = reading.traffic.refused_pushes > 0;
-        ranks.insert((Reverse((urgency, has_refused, reading.traffic.pushed.messages)), name), (kind, reading));
+        let busyness = reading.traffic.pushed.messages.max(reading.calls.as_ref().map_or(0, |calls| calls.count()));
+        ranks.insert((Reverse((urgency, has_refused, busyness)), name), (kind, reading));
     }
     ranks.into_values().inspect(|_| coop::spend(1)).collect()
 }

@@ -47,6 +47,10 @@ pub enum LiveAsk {
     Meters(queen_sla::Selection),
     /// From any shard, with a credit: read the rates of one queue.
     Rates(queen_ids::TenantId, Arc<str>),
+    /// From any shard, with a credit: list its slowest calls.
+    SlowCalls,
+    /// From any shard, with a credit: say for how long a call has waited for a worker.
+    Waited(slow::WaitQuestion),
     /// To the first shard: keep these SLA counts of other brokers.
     KeepSlas(Vec<queen_sla::cluster::Replica>),
 }

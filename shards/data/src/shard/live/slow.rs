@@ -8,6 +8,8 @@ use std::{
 use queen_listener::slow::{Cause, Parts, SlowRequest};
 use serde::{Deserialize, Serialize};
 
+use crate::shard::call_meters::slow::SlowCall;
+
 /// A [`SlowRequest`] of any member.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct SlowRow {
@@ -44,6 +46,43 @@ impl SlowRow {
     }
 }
 
+/// Asks the owner of a partition for how many microseconds a call has waited there.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct WaitQuestion {
+    pub(crate) tenant: [u8; 16],
+    pub(crate) queue: String,
+    pub(crate) partition: String,
+    pub(crate) call: u64,
+    pub(crate) age_us: u64,
+}
+
+/// A [`SlowCall`] of any member.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct SlowCallRow {
+    /// When it ended, in milliseconds since 1970.
+    pub(crate) at_ms: u64,
+    pub(crate) tenant: Option<String>,
+    pub(crate) queue: String,
+    pub(crate) outcome: String,
+    pub(crate) total_us: u64,
+    pub(crate) way_us: u64,
+    pub(crate) queued_us: Option<u64>,
+}
+
+impl SlowCallRow {
+    pub(crate) fn of(call: &SlowCall, ended_since_1970: Duration, has_tenants: bool) -> Self {
+        Self {
+            at_ms: ended_since_1970.as_millis() as u64,
+            tenant: has_tenants.then(|| call.tenant.to_string()),
+            queue: call.queue.to_string(),
+            outcome: call.end.word().to_owned(),
+            total_us: call.took.as_micros() as u64,
+            way_us: call.way.as_micros() as u64,
+            queued_us: call.queued.map(|queued| queued.as_micros() as u64),
+        }
+    }
+}
+
 /// The slowest requests of all members.
 #[derive(Debug)]
 pub(crate) struct ClusterSlow {
@@ -54,4 +93,6 @@ pub(crate) struct ClusterSlow {
     pub(crate) brokers_json: Vec<u8>,
     /// Each with the id of its broker.
     pub(crate) rows: Vec<(Arc<str>, SlowRow)>,
+    /// The same for calls, slowest first.
+    pub(crate) calls: Vec<(Arc<str>, SlowCallRow)>,
 }

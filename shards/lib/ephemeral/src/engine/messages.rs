@@ -126,8 +126,12 @@ impl Engine {
         if !matches!(cause, Cause::Withdrawn) {
             self.meter_drop(queue, place, at);
         }
-        let partition = self.queues[queue].contents().partition(place);
-        if partition.ring[at].is_call() && partition.is_undelivered(&partition.ring[at]) {
+        let contents = self.queues[queue].contents();
+        let (partition, slot) = (contents.partition(place), &contents.partition(place).ring[at]);
+        if slot.is_call() && partition.is_undelivered(slot) {
+            if let Some(terms) = contents.chunks.terms(slot.span) {
+                self.long_waits.ended(terms.id, slot.pushed_at, self.now_us);
+            }
             match cause {
                 Cause::Bounds | Cause::Ttl => self.fail_call_at(queue, place, at, NoReplyReason::Dropped),
                 Cause::TooLate => self.fail_call_at(queue, place, at, NoReplyReason::TooLate),

@@ -129,7 +129,7 @@ impl Engine {
             let queue = &self.queues[slot];
             let meter = queue.meter.as_ref().expect("a listed queue has a meter");
             let is_selected = meter.is_in(selection, self.now_us);
-            let target = meter.target().filter(|_| is_selected);
+            let target = meter.target().filter(|target| is_selected && !target.is_on_replies());
             if coop::is_spent() || target.is_some_and(|target| !self.count_overdue(queue, target, scan)) {
                 return false;
             }

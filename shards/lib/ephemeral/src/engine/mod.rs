@@ -32,6 +32,7 @@ mod take_out;
 mod tenants;
 mod time;
 mod trim;
+mod waits;
 mod workers;
 
 #[cfg(test)]
@@ -134,6 +135,7 @@ pub struct Engine {
     inboxes: Inboxes,
     deadlines: Deadlines,
     notices: Notices,
+    long_waits: waits::LongWaits,
     /// Before that, no queue counts as without a worker.
     workers_known_from_ms: Millis,
     state_timers: Wheel<StateTimer>,
@@ -199,6 +201,7 @@ impl Engine {
             wait_timers: Wheel::new(),
             idle: List::EMPTY,
             filled: FilledQueues::new(),
+            long_waits: waits::LongWaits::default(),
             metered: MeteredQueues::default(),
             remains: remains::Remains::default(),
             unserved: Vec::new(),

@@ -78,8 +78,13 @@ impl Engine {
         let record = &mut self.queues[queue];
         let (Some(workers), Some(contents)) = (&mut record.workers, &record.contents) else { return };
         workers.delivered_ms = Some(self.now_ms);
-        let ends =
-            self.entries.iter().filter_map(|entry| Some(entry.pushed_at.end_of(contents.chunks.terms(entry.span)?)));
+        let ends = self.entries.iter().filter_map(|entry| {
+            let terms = contents.chunks.terms(entry.span)?;
+            if entry.attempts == 1 {
+                self.long_waits.ended(terms.id, entry.pushed_at, self.now_us);
+            }
+            Some(entry.pushed_at.end_of(terms))
+        });
         if let Some(until_ms) = ends.max().filter(|&until_ms| until_ms > workers.busy_until_ms) {
             workers.busy_until_ms = until_ms;
             record.part().inspect(|part| part.note_busy_until(until_ms));

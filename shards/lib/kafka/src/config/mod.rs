@@ -65,7 +65,7 @@ impl Kind {
             Self::Word(words) => words.contains(&value),
             Self::Int(min, max) => value.parse().is_ok_and(|number: i32| (min..=max).contains(&number)),
             Self::Long(min) => value.parse().is_ok_and(|number: i64| number >= min),
-            Self::Target => Target::parse(value).is_some(),
+            Self::Target => Target::parse_on_deliveries(value).is_some(),
             Self::StartAt => group::StartAt::parse(value).is_some(),
             Self::Ratio => value.parse().is_ok_and(|number: f64| (0.0..=1.0).contains(&number)),
             Self::List(words) => words.is_empty() || items(value).all(|item| words.contains(&item)),

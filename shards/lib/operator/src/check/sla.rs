@@ -21,6 +21,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(600);
 /// Check whether queues keep their option sla, over all brokers of the cluster
 ///
 /// The burn rate says how many times as many messages are late as the target allows. That includes those which still wait.
+/// A target on deliveries also warns if more of the queue's calls have failed in the last hour than it allows.
 /// The worst queue decides. The result is unknown if no queue has a target, or if all is well but a member does not answer.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Sla {
@@ -62,6 +63,15 @@ struct Row {
     overdue: Option<u64>,
     last5m: Window,
     last1h: Window,
+    calls1h: Option<Calls>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Calls {
+    calls: u64,
+    failed: u64,
+    burn_rate: f64,
 }
 
 #[derive(Deserialize)]
@@ -121,20 +131,25 @@ impl Sla {
     }
 
     fn verdict_on(&self, row: &Row) -> Verdict {
-        let Row { name, tenant, kind, target, state: word, overdue, last5m, last1h } = row;
+        let Row { name, tenant, kind, target, state: word, overdue, last5m, last1h, calls1h } = row;
+        let failing = calls1h.as_ref().filter(|calls| calls.burn_rate > self.warning);
         let short = Metric { warning: Some(self.warning), ..Metric::new("burn_5m", "").at(last5m.burn_rate) };
         let long = Metric { critical: Some(self.critical), ..Metric::new("burn_1h", "").at(last1h.burn_rate) };
         let state = match short.state().max(long.state()) {
+            State::Ok if failing.is_some() => State::Warning,
             State::Ok if overdue.is_none() => State::Unknown,
             State::Ok if word == "idle" => self.idle,
             state => state,
         };
         let tenant = tenant.as_ref().map(|tenant| format!(" of {tenant}")).unwrap_or_default();
         let waiting = overdue.map_or_else(|| "an unknown number".to_owned(), |overdue| overdue.to_string());
-        let summary = format!(
+        let mut summary = format!(
             "{kind} queue {name:?}{tenant}, {target}: {word}; {} of {} missed in the last hour, {waiting} overdue",
             last1h.missed, last1h.messages
         );
+        if let Some(Calls { calls, failed, .. }) = failing {
+            summary += &format!(", but {failed} of {calls} calls have failed. A target with \"replied within\" counts those");
+        }
         let overdue = Metric { value: overdue.map(|overdue| overdue as f64), ..Metric::new("overdue", "") };
         Verdict { state, summary, metrics: vec![short, long, overdue] }
     }

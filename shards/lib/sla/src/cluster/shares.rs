@@ -30,6 +30,8 @@ struct Row {
     lacks_groups: bool,
     is_provisional: bool,
     own: Windows,
+    #[serde(default)]
+    calls_1h: Tally,
     /// From its replicas of processes that are no members any more.
     former: Vec<(Process, Windows)>,
     /// From its replicas of the members, in case one does not answer. They are not sent, because the asker has its own.
@@ -65,6 +67,7 @@ impl Share {
             lacks_groups: reading.lacks_groups,
             is_provisional: reading.is_provisional,
             own: [sla.last_5m, sla.last_1h],
+            calls_1h: sla.calls_1h,
             former,
             present,
         };
@@ -92,7 +95,8 @@ pub fn merge(shares: &[&Share]) -> impl Iterator<Item = (bool, Reading)> {
         let [last_5m, last_1h] = sum_windows(&rows, &answered);
         let is_shared = queue.is_durable && own_target.is_none();
         let overdue = if is_shared { shared_overdue(&rows) } else { sum_overdue(rows.iter().copied()) };
-        let sla = Some(Compliance { target, total: Tally::default(), last_5m, last_1h, overdue });
+        let calls_1h = rows.iter().fold(Tally::default(), |sum, row| sum.plus(row.calls_1h));
+        let sla = Some(Compliance { target, total: Tally::default(), last_5m, last_1h, overdue, calls_1h });
         Some((
             queue.is_durable,
             Reading { tenant: queue.tenant(), queue: queue.name.as_str().into(), sla, ..Reading::default() },

@@ -147,7 +147,7 @@ fn read_options(scanner: &mut Scanner<'_>, depth_max: u32) -> Result<Member<Opti
         } else if key.is("policy") {
             policy = read_policy(scanner, depth_max)?;
         } else if key.is("sla") {
-            (sla, names_sla) = (fields::sla(scanner, "options.sla", depth_max)?, true);
+            (sla, names_sla) = (fields::sla(scanner, "options.sla", Target::parse, depth_max)?, true);
         } else if key.is("sharded") {
             sharded = fields::boolean(scanner, "options.sharded", depth_max)?.map(|value| value.or(Some(false)));
         } else if key.is("windowBuffer") {

@@ -256,10 +256,15 @@ pub(crate) fn null_or<T>(
 }
 
 /// Reads the queue option `sla`.
-pub(crate) fn sla(scanner: &mut Scanner<'_>, field: &'static str, depth_max: u32) -> Result<Member<Target>, JsonError> {
+pub(crate) fn sla(
+    scanner: &mut Scanner<'_>,
+    field: &'static str,
+    parse: fn(&str) -> Option<Target>,
+    depth_max: u32,
+) -> Result<Member<Target>, JsonError> {
     let wrong = || BodyError::Wrong { field: field.into(), expected: Target::EXPECTED };
     let text = string(scanner, || field.into(), depth_max)?.map_err(|_| wrong());
-    Ok(text.and_then(|text| text.map(|text| Target::parse(&text.decode_lossy()).ok_or_else(wrong)).transpose()))
+    Ok(text.and_then(|text| text.map(|text| parse(&text.decode_lossy()).ok_or_else(wrong)).transpose()))
 }
 
 #[cfg(test)]

@@ -324,7 +324,7 @@ impl<'a> Options<'a> {
         } else if key.is(KAFKA_PAYLOAD.field) {
             self.plain_payloads = Some(given(KAFKA_PAYLOAD.read(scanner, depth_max)?));
         } else if key.is("sla") {
-            self.sla = Some(given(fields::sla(scanner, "sla", depth_max)?));
+            self.sla = Some(given(fields::sla(scanner, "sla", Target::parse_on_deliveries, depth_max)?));
         } else if key.is("kafkaConfigs") {
             self.kafka_configs = kafka_configs(scanner, depth_max)?.transpose();
         } else if key.is("namespace") {

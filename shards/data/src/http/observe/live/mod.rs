@@ -102,6 +102,8 @@ impl Edge {
                 }
                 LiveAsk::Meters(selection) => Answer::Meters(edge.read_meters_here(selection).await),
                 LiveAsk::Rates(tenant, queue) => Answer::Rates(edge.rates_here(tenant, &queue).map(Box::new)),
+                LiveAsk::SlowCalls => Answer::SlowCalls(edge.outlet.calls().slow().recent(std::time::Instant::now())),
+                LiveAsk::Waited(question) => Answer::Waited(edge.waited_here(&question)),
                 LiveAsk::Report => Answer::Reported(Box::new(edge.report_here().await)),
             };
             edge.lanes.answer(ticket, answer);

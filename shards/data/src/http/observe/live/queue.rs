@@ -10,7 +10,7 @@ use queen_contracts::{
 };
 use queen_fabric::ShardId;
 use queen_ids::TenantId;
-use queen_sla::Rates;
+use queen_sla::{BOUNDS_US, Counts, Rates};
 use queen_wire::{
     json::write::{Value, member},
     name,
@@ -76,6 +76,7 @@ impl Edge {
                 member(body, "queue").text(&queue);
                 member(body, "kind").plain(kind.word());
                 member(body, "rates").or_null(rates, append_rates);
+                member(body, "counts").or_null(rates.map(|rates| rates.counts), append_counts);
                 member(body, "sla")
                     .or_null(sla, |value, sla| slas::append_row(value, sla, edge.node.config.tenancy_header));
                 append_missing(body, &reports);
@@ -95,11 +96,22 @@ impl Edge {
     pub(super) fn rates_here(&self, tenant: TenantId, queue: &str) -> Option<Rates> {
         let mut engine = self.engine.borrow_mut();
         engine.set_time_us(self.clock.engine_micros(Instant::now()));
-        engine.rates(tenant, queue)
+        Some(engine.rates(tenant, queue)?.with_calls(&self.outlet.calls().calls(tenant, queue)))
     }
 }
 
-fn append_rates(value: Value<'_>, Rates { pushed, pushed_bytes, delivered, refused }: Rates) {
+fn append_counts(value: Value<'_>, Counts { pushed, refused, deliveries, replies, failed_calls }: Counts) {
+    value.object(|body| {
+        member(body, "pushed").number(pushed);
+        member(body, "refused").number(refused);
+        member(body, "failedCalls").number(failed_calls);
+        for (name, numbers) in [("boundsUs", &BOUNDS_US[..]), ("deliveries", &deliveries), ("replies", &replies)] {
+            member(body, name).array(numbers, |&number, value| value.number(number));
+        }
+    });
+}
+
+fn append_rates(value: Value<'_>, Rates { pushed, pushed_bytes, delivered, refused, .. }: Rates) {
     value.object(|body| {
         for (name, rate) in
             [("pushed", pushed), ("pushedBytes", pushed_bytes), ("delivered", delivered), ("refused", refused)]

@@ -43,11 +43,21 @@ pub(super) fn append_row(value: Value<'_>, (kind, reading): &QueueReading, has_t
                 member(body, name).object(|body| {
                     member(body, "messages").number(window.messages);
                     member(body, "missed").number(window.missed);
-                    // Rounded up, so that a rate above 1 stays above it.
-                    let burn_rate = (sla.burn_rate(window) * 100.0).ceil() / 100.0;
-                    member(body, "burnRate").json(burn_rate.to_string().as_bytes());
+                    append_burn_rate(body, sla.burn_rate(window));
+                });
+            }
+            if sla.calls_1h.messages > 0 {
+                member(body, "calls1h").object(|body| {
+                    member(body, "calls").number(sla.calls_1h.messages);
+                    member(body, "failed").number(sla.calls_1h.missed);
+                    append_burn_rate(body, sla.calls_burn_rate());
                 });
             }
         });
     });
+}
+
+/// Rounded up, so that a rate above 1 stays above it.
+fn append_burn_rate(body: &mut Vec<u8>, rate: f64) {
+    member(body, "burnRate").json(((rate * 100.0).ceil() / 100.0).to_string().as_bytes());
 }

@@ -44,6 +44,7 @@ export interface LiveSla {
   overdue: number | null;
   last5m: SlaWindow;
   last1h: SlaWindow;
+  calls1h?: { calls: number; failed: number; burnRate: number };
 }
 
 export interface Core {
@@ -235,8 +236,18 @@ export interface DurableQueue {
 /** GET /api/v1/live/queue */
 export interface QueueTraffic {
   rates: { pushed: number; pushedBytes: number; delivered: number; refused?: number } | null;
+  counts?: QueueCounts | null;
   sla: LiveSla | null;
   missing: Missing[];
+}
+
+export interface QueueCounts {
+  pushed: number;
+  refused: number;
+  failedCalls: number;
+  boundsUs: number[];
+  deliveries: number[];
+  replies: number[];
 }
 
 export interface Lease {

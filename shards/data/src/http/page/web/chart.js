@@ -1,7 +1,6 @@
 // A chart of the last minutes. Its legend has the current figures, or those of the second that the reader points at.
 
 /** @import { Series } from "./answers.js" */
-/** @import { Point, Topic } from "./feed.js" */
 
 import { Figures, addRemark, byId, element, setText } from "./dom.js";
 import { HISTORY_MS } from "./feed.js";
@@ -13,6 +12,8 @@ const Plot = Reflect.get(window, "uPlot");
 const HEIGHT_PX = 150;
 const SPAN_MS_MIN = 60_000;
 const TICKS_MS = [10, 15, 30, 60, 120, 300].map((seconds) => seconds * 1000);
+
+/** @typedef {{timeMs: number, [topic: string]: Series | number}} ChartPoint It has the values of each chart's topic. */
 
 /**
  * @typedef {object} Options
@@ -29,12 +30,12 @@ export class Chart {
   #plot;
   #frame = element("div", "chart");
   #peak = element("p", "peak");
-  /** @type {Point[]} */
+  /** @type {{timeMs: number, values: Series}[]} */
   #points = [];
   /** @type {{values: Series, remark: string}} */
   #current = { values: [], remark: "" };
 
-  /** @param {Topic} topic Also the id of its panel. @param {Options} options */
+  /** @param {string} topic Also the id of its panel. @param {Options} options */
   constructor(topic, options) {
     const panel = byId(topic);
     const legend = element("dl", "figures legend");
@@ -57,13 +58,13 @@ export class Chart {
     matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => this.#plot.redraw(false));
   }
 
-  /** @param {Point[]} points @param {Series} values The current figure of each line. @param {string} remark */
+  /** @param {ChartPoint[]} points @param {Series} values The current figure of each line. @param {string} remark */
   show(points, values, remark) {
     const { lines, isLogarithmic } = this.#options;
-    this.#points = points;
+    this.#points = points.map((point) => ({ timeMs: point.timeMs, values: /** @type {Series} */ (point[this.#topic]) }));
     this.#current = { values, remark };
     const columns = lines.map((_, line) => {
-      const column = points.map((point) => point[this.#topic][line]);
+      const column = this.#points.map((point) => point.values[line]);
       // A logarithmic axis has no zero. On the other, a protocol that nobody uses gets no line.
       if (isLogarithmic) return column.map((value) => (value === null ? null : Math.max(value, 1)));
       return column.some(Boolean) ? column : column.map(() => null);
@@ -75,14 +76,14 @@ export class Chart {
 
   #showLegend() {
     const point = this.#points[this.#plot?.cursor.idx ?? -1];
-    const values = point?.[this.#topic] ?? this.#current.values;
+    const values = point?.values ?? this.#current.values;
     setText(this.#remark, point ? `at ${timeOfDay(point.timeMs)}` : this.#current.remark);
     this.#options.lines.forEach(([label], line) => this.#legend.set(label, this.#options.format(values[line] ?? null)));
   }
 
   #describePeak() {
     let peak = { value: 0, line: 0, timeMs: 0 };
-    for (const { timeMs, [this.#topic]: values } of this.#points) {
+    for (const { timeMs, values } of this.#points) {
       values.forEach((value, line) => {
         if (value && value >= peak.value) peak = { value, line, timeMs };
       });

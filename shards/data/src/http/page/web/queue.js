@@ -14,6 +14,7 @@ import { linkToQueue } from "./links.js";
 import { MessageList } from "./messages.js";
 import { Table } from "./table.js";
 import { watchTraffic } from "./traffic.js";
+import { clearTrends } from "./trends.js";
 import { Watch } from "./watch.js";
 
 /** @typedef {{name: string, tag: string, lag: number, ageMs: number | null, isKafka?: boolean}} Group */
@@ -108,6 +109,7 @@ export function showQueue(address) {
   view.hidden = address === null;
   delete view.dataset.kind;
   totals.clear();
+  clearTrends();
   byId("queue-options").hidden = true;
   setText(byId("queue-name"), address?.name ?? "");
   setText(byId("queue-kind"), "");

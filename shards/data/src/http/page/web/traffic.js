@@ -5,6 +5,7 @@
 import { get } from "./api.js";
 import { Figures, addRemark, byId, element, setText } from "./dom.js";
 import * as format from "./format.js";
+import { showTrends } from "./trends.js";
 import { Watch } from "./watch.js";
 
 const panel = byId("queue-traffic");
@@ -20,8 +21,9 @@ export function watchTraffic() {
 }
 
 /** @param {QueueTraffic} traffic */
-function show({ rates, sla, missing }) {
-  if (!sla && figures.has("SLA")) figures.clear();
+function show({ rates, counts, sla, missing }) {
+  if (counts) showTrends(counts, missing.map(({ id }) => id).join());
+  if ((!sla && figures.has("SLA")) || (!sla?.calls1h && figures.has("Failed calls, 1 h"))) figures.clear();
   figures.set("Pushed", rates ? `${format.compact(rates.pushed)}/s` : format.NONE);
   figures.set("Pushed size", rates ? `${format.size(rates.pushedBytes)}/s` : format.NONE);
   figures.set("Delivered", rates ? `${format.compact(rates.delivered)}/s` : format.NONE);
@@ -34,6 +36,7 @@ function show({ rates, sla, missing }) {
     figures.set("Overdue", format.count(sla.overdue));
     figures.set("Burn, 5 min", format.compact(sla.last5m.burnRate));
     figures.set("Burn, 1 h", format.compact(sla.last1h.burnRate));
+    if (sla.calls1h) figures.set("Failed calls, 1 h", format.count(sla.calls1h.failed)).className = sla.calls1h.burnRate > 1 ? "warning" : "";
   }
   return format.lacking(missing.map(({ id }) => id));
 }
