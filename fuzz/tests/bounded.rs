@@ -173,6 +173,8 @@ fn an_accepted_exchange_is_what_serde_json_reads() {
         &[
             br#"{"acks":{"queue":"q","acks":[{"id":"e:1"}]},"pushes":[{"queue":"a","messages":[{"payload":1}]},{"queue":"b","messages":[]}],"pop":{"queue":"q","wait":true}}"#,
             br#"{"queue":"rpc","payload":{"n":1e999},"timeout":5000,"replyTo":"_inbox.x"}"#,
+            br#"{"queue":"rpc","payload":1,"deadline":50,"failFast":true,"headers":{"a":"b"}}"#,
+            br#"{"queue":"_inbox.x","messages":[{"error":{"code":"c","message":"m"}},{"payload":1,"headers":{}}]}"#,
             br#"{"requests":[{"id":1,"queue":"a","payload":[1]},{"payload":2,"queue":"b","id":0}],"cancel":[7,8],"pipelined":true}"#,
             br#"{"pushes":null,"pop":{"queue":"q","batch":10001,"wait":false,"autoAck":true}}"#,
         ],
@@ -300,7 +302,11 @@ fn the_rust_client_reads_the_same_responses_however_they_arrive() {
 
 #[test]
 fn the_target_of_a_queue_means_the_same_when_it_is_written_again() {
-    run(queen_fuzz::sla, &[b"99.9% within 5ms", b"5 % within 0.25 h"], &[b"9", b"0000000000", b".", b" ", b"min"]);
+    run(
+        queen_fuzz::sla,
+        &[b"99.9% within 5ms", b"5 % replied within 0.25 h"],
+        &[b"9", b"0000000000", b".", b" ", b"min"],
+    );
 }
 
 #[test]
@@ -642,8 +648,8 @@ fn peer_link_bytes_authenticate_nobody_and_every_request_ends_once() {
         partition: text("p"),
         bytes,
         ends,
-        reply_to: None,
-        purpose: Purpose::Plain,
+        reply_to: Some(text("_inbox.a")),
+        purpose: Purpose::Call(queen_ids::CallTerms { id: 7, wait_ms: 9, has_deadline: true, fails_fast: false }),
     });
     let acks = vec![(text("e:1:p:7"), AckStatus::Retry)];
     let key = QueueKey { tenant: TenantId([9; 16]), queue: text("q") };

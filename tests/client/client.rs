@@ -11,5 +11,6 @@ mod common;
 mod ephemeral;
 mod mesh;
 mod message_leases;
+mod outcomes;
 mod thin;
 mod tls;

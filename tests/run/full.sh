@@ -141,7 +141,7 @@ find_part() {
     */test_upgrade*) part=upgrade ;;
     */test_notify.py | */test_package*) part=package ;;
     */test_patroni.py) part=durable ;;
-    */test_balancers.py | */test_kubernetes.py) part=cluster ;;
+    */test_balancers.py | */test_own_restarts.py | */test_kubernetes.py) part=cluster ;;
     */test_system_calls.py) part=kernels ;;
     *:tests/python/access/* | *:tests/broker/memory/*) part=api ;;
     durable:* | jobs:*) part=durable ;;
@@ -237,10 +237,15 @@ prepare_fuzz() {
     done
 }
 
+# Python's tests look for those of the Rust client beside the broker.
+link_client_tests() {
+    ln -sf "$(printf '%s\n' "${programs[@]}" | awk -F '\t' '$1 == "tests/client/client" { print $3 }')" "$TARGET/quick/client-tests"
+}
+
 prepare_upgrade() {
     local release store group
     need_releases
-    ln -sf "$(printf '%s\n' "${programs[@]}" | awk -F '\t' '$1 == "tests/client/client" { print $3 }')" "$TARGET/quick/client-tests"
+    link_client_tests
     for store in postgres sqlite; do
         for release in "${RELEASES[@]}"; do
             group="older releases"
@@ -284,6 +289,8 @@ prepare_durable() {
 }
 
 prepare_cluster() {
+    need_releases
+    link_client_tests
     need_rembus_broker
     need_engine
     need_unpacked usr/bin/etcd etcd-server

@@ -1,11 +1,8 @@
 """Deadlines, reasons and workers' errors in clients/python."""
 
 import asyncio
-import random
 import time
 
-import pytest
-from call_sites import brokers, wait_for_members
 from conftest import eventually_async, eventually_awaited
 from own_client import LONG_S, echo, failure, patient, running, started
 from queen_client import WorkerError, current_call
@@ -68,37 +65,3 @@ async def test_a_call_fails_fast_only_without_a_worker(broker):
         async with running(client.serve("q", echo)):
             await eventually_async("the worker's pop", broker.parked)
             assert await client.call("q", 1, fail_fast=True) == 1
-
-
-@pytest.mark.parametrize(("rounds", "work_max_s"), [(1, 0.5), pytest.param(10, 3, marks=pytest.mark.full)])
-async def test_rolling_restarts_fail_no_call(tmp_path, rounds, work_max_s):
-    queues, answered, stop = [f"q{number}" for number in range(6)], [], asyncio.Event()
-
-    async def handler(seconds):
-        await asyncio.sleep(seconds)
-        return seconds
-
-    async def keep_calling(queue):
-        while not stop.is_set():
-            seconds = random.uniform(0, work_max_s)
-            assert await client.call(queue, seconds, deadline=LONG_S / 10) == seconds
-            answered.append(queue)
-
-    def restart(node):
-        assert node.stop() == 0
-        node.start()
-        wait_for_members(nodes)
-
-    async def workers():
-        await asyncio.gather(*(worker.serve(queue, handler) for queue in queues))
-
-    with brokers(tmp_path, 3) as nodes:
-        urls = [node.url for node in nodes]
-        async with patient(urls) as client, patient(urls[::-1]) as worker, running(workers()), asyncio.TaskGroup() as load:
-            for queue in queues * 3:
-                load.create_task(keep_calling(queue))
-            for node in nodes * rounds:
-                answered.clear()
-                await eventually_async("replies from all queues", lambda: set(answered) == set(queues))
-                await asyncio.to_thread(restart, node)
-            stop.set()

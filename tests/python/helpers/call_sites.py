@@ -6,7 +6,7 @@ import json
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
-from conftest import TIMEOUT_S, Broker, eventually
+from conftest import TIMEOUT_S, Broker, eventually, free_ports
 from users import Caller
 
 from perf.lib.harness.broker import mesh_settings
@@ -21,9 +21,9 @@ def brokers(directory, count, programs=(None,) * 3, **settings):
     with contextlib.ExitStack() as running:
         meshes = mesh_settings([f"queen-{number}" for number in range(count)]) if count > 1 else [{}]
         nodes = []
-        for number, mesh in enumerate(meshes):
+        for number, (mesh, port) in enumerate(zip(meshes, free_ports(count), strict=True)):
             (own := directory / f"node-{number}").mkdir()
-            nodes.append(running.enter_context(Broker(own, settings=mesh | settings, program=programs[number])))
+            nodes.append(running.enter_context(Broker(own, settings=mesh | {"PORT": str(port)} | settings, program=programs[number])))
         wait_for_members(nodes)
         yield nodes
 

@@ -61,10 +61,13 @@ def ephemeral_queues(api):
     api.delete("ephemeral/queue/jobs")
 
     with ThreadPoolExecutor() as pool:
-        reply = pool.submit(api.post, "ephemeral/request", {"queue": "squares", "payload": 7})
-        [request] = api.get("ephemeral/pop?queue=squares&wait=true&autoAck=true")["messages"]
-        api.post("ephemeral/push", {"queue": request["replyTo"], "messages": [{"payload": 49}]})
-        reply.result()
+        call = {"queue": "squares", "payload": 7, "deadline": 300_000, "headers": {"a": "b"}}
+        for status, message in (200, {"payload": 49, "headers": {"c": "d"}}), (422, {"error": {"code": "odd", "message": "7"}}):
+            reply = pool.submit(api.post, "ephemeral/request", call, status=status)
+            [request] = api.get("ephemeral/pop?queue=squares&wait=true&autoAck=true")["messages"]
+            api.post("ephemeral/push", {"queue": request["replyTo"], "messages": [message]})
+            reply.result()
+    api.post("ephemeral/request", call | {"deadline": 1}, status=504)
     api.post("ephemeral/requests", {"requests": [{"id": 1, "queue": "squares", "payload": 7, "timeout": 1}]})
 
 
@@ -414,6 +417,11 @@ def what_takes_time(api):
 
     eventually("a queue that refuses pushes", refusing_queues)
     eventually("a live view with everything", lambda: is_full(api.get("live")))
+
+    api.post("ephemeral/configure", {"queue": "called", "options": {"sla": "99% within 1s"}})
+    api.post("ephemeral/request", {"queue": "called", "payload": 1, "deadline": 20}, status=504)
+    eventually("a failed call", lambda: any("calls1h" in row for row in api.get("live")["slas"] or []))
+    eventually("a slow call", lambda: any(row["partsUs"] for row in api.get("slow?cluster=true")["calls"]))
 
     def slow_requests():
         push(api, "bulk", 2000)

@@ -323,6 +323,21 @@ def test_the_page_shows_whether_each_sla_is_kept(node, open_tab, width):
     assert tab.page.locator("#queue-leases").is_hidden()
 
 
+@pytest.mark.parametrize("width", [1400, 360])
+def test_a_queue_has_charts_of_its_rate_latency_and_failures(node, open_tab, width):
+    push(node, "ephemeral", "calls", [1])
+    tab = open_tab(node.url, width=width)
+    tab.sees("#queues a", "calls").click()
+    tab.sees("#queue-failures .peak", "None")
+    with pytest.raises(urllib.error.HTTPError):
+        node.call("POST", "ephemeral/request", {"queue": "calls", "payload": 1, "deadline": 1})
+    node.call("GET", "ephemeral/pop?queue=calls")
+    for chart, line in ("rate", ""), ("latency", "Delivery p99"), ("failures", "Failed calls"):
+        tab.sees(f"#queue-{chart} .peak", f"Peak: {line}")
+    tab.photograph("trends")
+    assert tab.fits()
+
+
 def test_a_queue_shows_the_members_of_its_kafka_groups(node, wire, open_tab):
     wire.append(batch(b"1"))
     settings = {"bootstrap.servers": node.address, "group.id": "billing", "auto.offset.reset": "earliest"}

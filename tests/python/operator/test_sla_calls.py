@@ -122,7 +122,7 @@ def test_a_slow_call_is_split_into_its_wait_its_worker_and_its_way(tmp_path, cou
             return len(rows) == 3 and all(row["partsUs"] for row in rows)
 
         eventually("the parts of all calls", is_explained)
-        assert re.search(rf"worker \d+ %.* replied +{calls.queue}\n(.*\n)*queue: waiting for a worker", cli.run("slow", "--cluster")[0])
+        assert re.search(rf"worker \d+ %.* replied +{calls.queue}\n(.*\n)*queue: waiting for a worker", cli.terminal("slow", "--cluster").replace("\r", ""))
     for row in rows:
         parts = row["partsUs"]
         assert sum(parts.values()) == row["totalUs"] and (parts["peer"] > 0) == (count > 1)

@@ -447,6 +447,16 @@ def test_leases_per_message_and_share_groups_go_on_after_an_upgrade_and_after_go
 
 
 @releases("LAST_RELEASE")
+def test_a_target_on_replies_waits_for_its_store_feature(older, start_node, store):
+    node, body = start_node(program=older, **store), {"queue": "calls", "options": {"sla": "99% replied within 20ms"}}
+    node.restart(None)
+    status, refusal = Caller(node.url, None).call("POST", "/api/v1/ephemeral/configure", body)
+    assert status == 400 and "reply-sla" in refusal["error"]
+    node.call("PUT", "system/features", {"enable": ["reply-sla"]})
+    assert node.call("POST", "ephemeral/configure", body)["options"] == body["options"]
+
+
+@releases("LAST_RELEASE")
 def test_each_version_finishes_the_jobs_and_shared_records_of_the_other_in_one_cluster(older, start_node, database):
     old, new, _ = start_mesh(start_node, database, [older, None, None], **SWITCH)
     Unfinished(old).finish(new)

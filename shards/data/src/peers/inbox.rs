@@ -39,7 +39,10 @@ pub(crate) struct InboxRequest<'r> {
 
 impl Peers {
     /// A request that has just arrived, for the meter of its queue.
-    pub(crate) fn new_call<'r>(&self, &InboxRequest { tenant, queue, partition, .. }: &InboxRequest<'r>) -> NewCall<'r> {
+    pub(crate) fn new_call<'r>(
+        &self,
+        &InboxRequest { tenant, queue, partition, .. }: &InboxRequest<'r>,
+    ) -> NewCall<'r> {
         let arrived = rt::poll_started();
         NewCall { tenant, queue, partition, arrived, arrived_us: self.clock.engine_micros(arrived) }
     }

@@ -92,7 +92,8 @@ impl ResponseSink {
 
     /// Gives a waiter its result.
     pub(crate) fn give(&self, waiter: WaiterId, given: WaitResult) {
-        self.calls.end(waiter, || if let WaitResult::Refused(error) = &given { error.call_end() } else { CallEnd::Replied });
+        self.calls
+            .end(waiter, || if let WaitResult::Refused(error) = &given { error.call_end() } else { CallEnd::Replied });
         let (destination, given) = self.waiters.borrow_mut().answer(waiter, given, &self.node.unsent);
         match (destination, given) {
             (Destination::Shard(ticket), Some(given)) => self.port.answer(ticket, given.into()),

@@ -114,7 +114,10 @@ impl Slow {
         });
         context.report(&document, || {
             if !requests.is_empty() || !calls.is_empty() {
-                let tables = [(!requests.is_empty()).then(|| table(&requests)), (!calls.is_empty()).then(|| table_of_calls(&calls))];
+                let tables = [
+                    (!requests.is_empty()).then(|| table(&requests)),
+                    (!calls.is_empty()).then(|| table_of_calls(&calls)),
+                ];
                 return tables.into_iter().flatten().collect::<Vec<_>>().join("\n");
             }
             let (threshold, window) = (Duration::from_micros(threshold_us), Duration::from_secs(window_s));

@@ -76,7 +76,17 @@ impl Budget {
         let hour =
             Hour { target: self.target, since_us: self.since_us, read_us: now_us, now_us, minutes: minutes.collect() };
         let [last_5m, last_1h] = hour.windows();
-        (Compliance { target: self.target, total: self.total, last_5m, last_1h, overdue, calls_1h: Tally::default() }, hour)
+        (
+            Compliance {
+                target: self.target,
+                total: self.total,
+                last_5m,
+                last_1h,
+                overdue,
+                calls_1h: Tally::default(),
+            },
+            hour,
+        )
     }
 }
 

@@ -92,7 +92,8 @@ fn scaled(number: &str, scale: u64) -> Option<u64> {
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (unit, unit_us) = UNITS.iter().find(|(_, us)| self.within_us.is_multiple_of(*us)).expect("one unit is 1");
-        let (percent, replied) = (self.share_ppm as f64 / PPM_PER_PERCENT as f64, self.is_on_replies.then_some(" replied"));
+        let (percent, replied) =
+            (self.share_ppm as f64 / PPM_PER_PERCENT as f64, self.is_on_replies.then_some(" replied"));
         write!(f, "{percent}%{} within {}{unit}", replied.unwrap_or_default(), self.within_us / unit_us)
     }
 }

@@ -75,8 +75,14 @@ pub(crate) const ACKED: Kind = shape(
     &[always("results", List(&ACK_RESULT), "One for each ack, in order.")],
 );
 
-pub(crate) const REPLY: Kind =
-    shape("EphemeralReply", "The reply to a request.", &[always("reply", Any, "The payload of the reply."), maybe("headers", Any, "Its headers, an object of strings, if it has any.")]);
+pub(crate) const REPLY: Kind = shape(
+    "EphemeralReply",
+    "The reply to a request.",
+    &[
+        always("reply", Any, "The payload of the reply."),
+        maybe("headers", Any, "Its headers, an object of strings, if it has any."),
+    ],
+);
 
 const PART_PUSHED: Kind = shape(
     "ExchangePush",

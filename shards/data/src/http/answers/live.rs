@@ -148,7 +148,11 @@ const SLA_WINDOW: Kind = shape(
     "SlaWindow",
     "How a target was kept in a span of time.",
     &[
-        always("messages", Count, "First deliveries to each group, and messages that were dropped before theirs. Or calls."),
+        always(
+            "messages",
+            Count,
+            "First deliveries to each group, and messages that were dropped before theirs. Or calls.",
+        ),
         always("missed", Count, "Those among them that were late, dropped or have failed."),
         always("burnRate", Number, "How many times as many are missed or overdue as the target allows."),
     ],

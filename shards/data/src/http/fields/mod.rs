@@ -158,7 +158,11 @@ const CALL_ID: Field = required(
 
 /// The body of a batch of requests.
 pub(crate) const REQUESTS: &[Field] = &[
-    required("requests", Objects(&[CALL_ID, QUEUE, PARTITION, PAYLOAD, EPHEMERAL_HEADERS, DEADLINE, REPLY_TIMEOUT, FAIL_FAST]), "At most 10,000."),
+    required(
+        "requests",
+        Objects(&[CALL_ID, QUEUE, PARTITION, PAYLOAD, EPHEMERAL_HEADERS, DEADLINE, REPLY_TIMEOUT, FAIL_FAST]),
+        "At most 10,000.",
+    ),
     field(
         "pipelined",
         Boolean,
@@ -191,7 +195,10 @@ const EPHEMERAL_OPTIONS: Kind = Object(&[
     field("ttlSeconds", Integer(0), "The age at which a message is dropped; 0 keeps it."),
     field("leaseSeconds", Integer(0), "How long a message waits for its ack before it comes back."),
     field("retryLimit", Integer(0), "How many times a message is delivered before it is dropped; 0 means the default."),
-    Field { meaning: "A target for the time from push to delivery, such as `99.9% within 5ms`, or for calls, such as `99.9% replied within 20ms`.", ..SLA },
+    Field {
+        meaning: "A target for the time from push to delivery, such as `99.9% within 5ms`, or for calls, such as `99.9% replied within 20ms`.",
+        ..SLA
+    },
     field("sharded", Boolean, "Whether its partitions are spread over all shards. This is fixed once it is declared."),
     field(
         "windowBuffer",

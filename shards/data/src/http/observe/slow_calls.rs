@@ -21,7 +21,10 @@ use crate::{
     peers::Owner,
     shard::{
         call_meters::slow::SlowCall,
-        live::{LiveAsk, slow::{SlowCallRow, WaitQuestion}},
+        live::{
+            LiveAsk,
+            slow::{SlowCallRow, WaitQuestion},
+        },
         protocol::{Answer, Ask, payload_of},
     },
 };
@@ -50,7 +53,8 @@ impl Edge {
             self.outlet.calls().until_slow().await;
             rt::sleep(PAUSE).await;
             let calls = self.outlet.calls().slow().take_new();
-            for (call, waited_us) in calls.iter().zip(join_all(calls.iter().map(|call| self.ask_owner_of(call))).await) {
+            for (call, waited_us) in calls.iter().zip(join_all(calls.iter().map(|call| self.ask_owner_of(call))).await)
+            {
                 // A reset leaves no trace of its messages.
                 let is_known = |&us: &u64| us > 0 || call.end != CallEnd::Failed(NoReplyReason::Dropped);
                 if let Some(waited_us) = waited_us.filter(is_known) {

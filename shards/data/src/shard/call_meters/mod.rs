@@ -98,7 +98,12 @@ pub(crate) struct CallMeters {
 
 impl CallMeters {
     pub(super) fn new(node: &Arc<Node>) -> Self {
-        Self { table: RefCell::default(), slow: RefCell::default(), has_slow: Notify::default(), node: Arc::clone(node) }
+        Self {
+            table: RefCell::default(),
+            slow: RefCell::default(),
+            has_slow: Notify::default(),
+            node: Arc::clone(node),
+        }
     }
 
     /// Starts to time the call of a waiter. [`end`](Self::end) has to follow.

@@ -51,7 +51,8 @@ impl Engine {
             let fresh = partition.cursors.iter().map(|cursor| cursor.next).fold(partition.floor, u64::max);
             let waiting = partition.lower_bound(fresh)..partition.ring.len();
             let slots = waiting.clone().take(WAITS_MAX).map(|at| &partition.ring[at]);
-            let terms = |slot: &&crate::partition::Slot| contents.chunks.terms(slot.span).is_some_and(|it| it.id == call);
+            let terms =
+                |slot: &&crate::partition::Slot| contents.chunks.terms(slot.span).is_some_and(|it| it.id == call);
             if let Some(slot) = slots.filter(|slot| !slot.is_dead()).find(terms) {
                 return Some(slot.pushed_at.age_us(self.now_us));
             }

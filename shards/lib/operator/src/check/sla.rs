@@ -148,7 +148,8 @@ impl Sla {
             last1h.missed, last1h.messages
         );
         if let Some(Calls { calls, failed, .. }) = failing {
-            summary += &format!(", but {failed} of {calls} calls have failed. A target with \"replied within\" counts those");
+            summary +=
+                &format!(", but {failed} of {calls} calls have failed. A target with \"replied within\" counts those");
         }
         let overdue = Metric { value: overdue.map(|overdue| overdue as f64), ..Metric::new("overdue", "") };
         Verdict { state, summary, metrics: vec![short, long, overdue] }

@@ -1,5 +1,6 @@
 //! Tests of single frames.
 
+use queen_ids::{CallTerms, NoReplyReason};
 use queen_wire::{
     mesh::SERVER_ID_BYTES_MAX,
     name::NAME_BYTES_MAX,
@@ -18,6 +19,24 @@ fn render(ask: Ask) -> Result<(u8, Vec<u8>), FieldError> {
 #[test]
 fn every_frame_comes_back_as_it_was_sent() {
     for frame in frames() {
+        let (tag, payload) = frame.render().expect("a frame");
+        assert_eq!(Frame::parse(tag, &payload), Ok(Some(frame)));
+    }
+}
+
+#[test]
+fn what_a_push_or_a_refusal_says_of_a_call_comes_back() {
+    let terms = CallTerms { id: 7, wait_ms: 300, has_deadline: true, fails_fast: true };
+    let failures = NoReplyReason::ALL.into_iter().flat_map(|why| [None, Some(7)].map(|id| Purpose::Failure(why, id)));
+    let pushes = [Purpose::Call(terms), Purpose::WorkerError, Purpose::Withdrawal(7)].into_iter().chain(failures);
+    let push = |purpose| {
+        let (queue, partition, reply_to) = (text("q"), text("p"), Some(text("_inbox.a")));
+        let ask = Ask::Push(Push { queue, partition, bytes: b"1".to_vec(), ends: vec![1], reply_to, purpose });
+        Frame::Request { id: 1, waits: false, is_typed: true, request: request(ask) }
+    };
+    let refusal =
+        Refusal { code: text("no_reply"), message: text("no"), retry_after_s: None, detail: text("too_late") };
+    for frame in pushes.map(push).chain([Frame::Answer { id: 1, answer: Answer::Refused(refusal) }]) {
         let (tag, payload) = frame.render().expect("a frame");
         assert_eq!(Frame::parse(tag, &payload), Ok(Some(frame)));
     }
