@@ -27,12 +27,14 @@ pub struct Outcome {
     pub gap: Option<Gap>,
     /// How the load generator itself has kept up.
     pub strain: Strain,
-    /// Requests that failed in the measured part or after it, by cause: an error code of the broker, or one of these
-    /// words.
+    /// Requests that failed in the measured part or after it, by cause: an error code of the broker, the `reason` of a
+    /// pipelined call, or one of these words.
     ///
     /// | word | cause |
     /// |---|---|
     /// | `timeout` | no answer within 30 seconds, in addition to the time that a pop waits in the broker |
+    /// | `timeout` | with a deadline: no reply within it |
+    /// | `late_reply` | a reply after the deadline, which counts from when its call was due |
     /// | `disconnected`, `garbled` | the broker closed the connection, or violated its protocol |
     /// | `not_connected` | an attempt to reopen a lost connection failed; attempts go on until the end |
     /// | `not_sent` | due before the end, but no connection was free for it within ten seconds after the end |

@@ -16,6 +16,13 @@ use crate::{
 /// A lease lasts this long, plus twice the work of its jobs.
 const LEASE_MARGIN: Duration = Duration::from_secs(5);
 
+/// How long the broker waits for a reply at most. It is shorter than the answer timeout.
+pub(crate) const REPLY_TIMEOUT_MAX: Duration = Duration::from_secs(25);
+
+/// How long a call may take in a cluster, besides its work. One that has died with its worker holds up its requester
+/// until then.
+const CLUSTER_CALL_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The plan of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -31,8 +38,10 @@ pub struct Plan {
     pub leaders: Option<Arc<Leaders>>,
     /// How many copies a Kafka topic or a JetStream stream has, if the user has said so.
     pub replicas: Option<usize>,
-    /// How long a worker of `jobs` takes for each.
+    /// How long a worker of `jobs` or `request-reply` takes for each message.
     pub work: Duration,
+    /// How long after its due time the reply to a call is of use.
+    pub deadline: Option<Duration>,
     /// What a lease of `jobs` holds in Queen's durable queues.
     pub lease_mode: LeaseMode,
     /// When requests are sent.
@@ -111,8 +120,21 @@ impl Plan {
 
     /// How long a pop holds its messages. `None` if it acknowledges them at once.
     pub(crate) fn lease(&self) -> Option<Duration> {
-        let work = self.work.saturating_mul(u32::try_from(self.batch).unwrap_or(u32::MAX));
-        (self.scenario == Scenario::Jobs).then(|| work.saturating_mul(2).saturating_add(LEASE_MARGIN))
+        (self.scenario == Scenario::Jobs).then(|| self.batch_work().saturating_mul(2).saturating_add(LEASE_MARGIN))
+    }
+
+    fn batch_work(&self) -> Duration {
+        self.work.saturating_mul(u32::try_from(self.batch).unwrap_or(u32::MAX))
+    }
+
+    /// How long a requester waits in a cluster.
+    pub(crate) fn cluster_call_timeout(&self) -> Duration {
+        self.batch_work().saturating_add(CLUSTER_CALL_TIMEOUT).min(REPLY_TIMEOUT_MAX)
+    }
+
+    /// How long the broker waits for the reply to a pipelined call.
+    pub(crate) fn reply_timeout(&self) -> Duration {
+        self.deadline.unwrap_or(if self.is_cluster() { self.cluster_call_timeout() } else { REPLY_TIMEOUT_MAX })
     }
 
     /// How long an answer may take, besides the time that a pop waits. JetStream does not answer at all if a leader dies,
@@ -194,6 +216,11 @@ impl DriverKind {
     #[must_use]
     pub fn has_replicas(self) -> bool {
         matches!(self, Self::Kafka | Self::JetStream)
+    }
+
+    /// Whether messages arrive without a pop.
+    pub(crate) fn has_subscriptions(self) -> bool {
+        matches!(self, Self::Nats | Self::Rembus)
     }
 
     /// Whether a consumer has one request at a time. A fetch needs the offsets from the last one, and the messages of two
@@ -324,4 +351,6 @@ pub enum Style {
     PushPop,
     /// `request` and `exchange`: two requests.
     Verbs,
+    /// `requests` and `exchange`: many calls share a connection and a batch, as in Queen's own clients.
+    Pipelined,
 }

@@ -43,6 +43,7 @@ fn plan(scenario: Scenario, address: SocketAddr) -> Plan {
         leaders: None,
         replicas: None,
         work: Duration::ZERO,
+        deadline: None,
         lease_mode: LeaseMode::Partition,
         pacing: OPEN,
         duration: Duration::from_secs(messages()) / RATE_PER_S as u32,

@@ -12,7 +12,7 @@ Scenarios:
   push           pushes only
   pop            pops from a queue that is kept filled
   push-pop       some connections push, others pop; timed from end to end
-  request-reply  a request to a worker and its reply
+  request-reply  a request to a worker and its reply; with --style pipelined, as Queen's clients make it
   fan-out        one producer, and consumer groups that each receive every message
   parked         idle long polls, then a push to each
   churn          request-reply with a new inbox for every request

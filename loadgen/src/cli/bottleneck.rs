@@ -27,7 +27,7 @@ pub enum Bottleneck {
     Generator,
     /// All of its connections were waiting for answers.
     Connections,
-    /// The workers of `jobs` were busy.
+    /// The workers of `jobs` or `request-reply` were busy.
     Workers,
 }
 
@@ -36,14 +36,17 @@ impl Bottleneck {
     pub fn of(plan: &Plan, outcome: &Outcome) -> Option<Self> {
         let strain = &outcome.strain;
         let mean = |wait: Duration| wait.div_f64(strain.requests.max(1) as f64);
-        let half = Duration::from_nanos(outcome.latency_ns.mean() as u64 / 2);
+        let latency = Duration::from_nanos(outcome.latency_ns.mean() as u64);
+        let half = plan.deadline.filter(|_| outcome.latency_ns.is_empty()).unwrap_or(latency) / 2;
         // More connections do not help against a broker that is away.
         let has_failures = !outcome.retries.is_empty() || outcome.errors.contains_key("not_connected");
         let leases_partitions = plan.driver == DriverKind::Durable && plan.lease_mode == LeaseMode::Partition;
         let leases_max = if leases_partitions { plan.queues * plan.partitions } else { usize::MAX };
-        let workers = plan.connections.max(plan.queues).min(leases_max);
+        let is_jobs = plan.scenario == Scenario::Jobs;
+        let workers =
+            if is_jobs { plan.connections.max(plan.queues).min(leases_max) } else { plan.pairs.max(plan.queues) };
         let work_share = plan.work.div_duration_f64(outcome.measured) * outcome.done as f64 / workers as f64;
-        if plan.scenario == Scenario::Jobs && work_share > WORK_SHARE_MAX {
+        if work_share > WORK_SHARE_MAX {
             Some(Self::Workers)
         } else if strain.busy_share > BUSY_SHARE_MAX || mean(strain.timer_wait) > half.max(TIMER_WAIT_MAX) {
             Some(Self::Generator)
@@ -57,6 +60,9 @@ impl Bottleneck {
         match self {
             Self::Generator => {
                 "the generator was the limit: it lacked CPU time. Give it cores of its own with --cpus".into()
+            }
+            Self::Workers if plan.scenario == Scenario::RequestReply => {
+                "the workers were the limit: they were mostly busy. Raise --pairs".into()
             }
             Self::Workers => {
                 "the workers were the limit: they were mostly busy. Raise --connections and --partitions".into()

@@ -50,7 +50,7 @@ pub struct Report {
     /// A caveat for the reader, such as that a closed loop is blind to stalls.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
-    /// The style of round trips: `push-pop` or `verbs`.
+    /// The style of round trips: `push-pop`, `verbs` or `pipelined`.
     pub style: String,
     /// The length of the measured part.
     pub duration_s: f64,
@@ -63,6 +63,9 @@ pub struct Report {
     pub sent: u64,
     /// Messages received. For request-reply and churn: replies. For fan-out: by all consumer groups together.
     pub received: u64,
+    /// With `--deadline`: `received` over `due`. Then `received` and `rate_per_s` count only replies in time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub in_time_share: Option<f64>,
     /// Requests that failed.
     pub errors: u64,
     /// The same, by cause.
@@ -228,8 +231,10 @@ pub struct Parameters {
     pub incompressible: f64,
     /// `--replicas`, for Kafka and JetStream.
     pub replicas: Option<usize>,
-    /// `--work`, for `jobs`.
+    /// `--work`, for `jobs`, and for `request-reply` unless it is zero.
     pub work_s: Option<f64>,
+    /// `--deadline`.
+    pub deadline_s: Option<f64>,
     /// `--lease-mode`, for `jobs` on Queen's durable queues.
     pub lease_mode: Option<String>,
     /// `--seed`.
@@ -277,6 +282,7 @@ impl Report {
         let latency = &outcome.latency_ns;
         let limited_by = Bottleneck::of(plan, outcome);
         let (findings, tolerated) = (&outcome.findings, &outcome.tolerated);
+        let due = outcome.sent + outcome.unsent;
         let rate_per_s =
             if outcome.measured.is_zero() { 0.0 } else { outcome.done as f64 / outcome.measured.as_secs_f64() };
         Self {
@@ -296,9 +302,10 @@ impl Report {
             style: plan.style.keyword().into(),
             duration_s: outcome.measured.as_secs_f64(),
             interrupted: outcome.interrupted,
-            due: outcome.sent + outcome.unsent,
+            due,
             sent: outcome.sent,
             received: outcome.received,
+            in_time_share: plan.deadline.filter(|_| due > 0).map(|_| outcome.received as f64 / due as f64),
             errors: outcome.errors.values().sum(),
             errors_by_kind: outcome.errors.clone(),
             retries: outcome.retries.values().sum(),
@@ -436,7 +443,8 @@ impl Parameters {
             replicas: plan.driver.has_replicas().then(|| plan.replicas()),
             lease_mode: (plan.scenario == Scenario::Jobs && plan.driver == DriverKind::Durable)
                 .then(|| plan.lease_mode.keyword().into()),
-            work_s: (plan.scenario == Scenario::Jobs).then_some(plan.work.as_secs_f64()),
+            work_s: (plan.scenario == Scenario::Jobs || !plan.work.is_zero()).then_some(plan.work.as_secs_f64()),
+            deadline_s: plan.deadline.map(|deadline| deadline.as_secs_f64()),
             seed: plan.seed,
             cpus: plan.cpus.clone(),
         }

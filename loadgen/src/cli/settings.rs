@@ -141,10 +141,15 @@ pub struct Settings {
     #[arg(long, value_name = "N", alias = "replication-factor")]
     #[serde(deserialize_with = "as_flag")]
     pub replicas: Option<NonZeroUsize>,
-    /// How long a worker takes for each message, for jobs [default: 10ms]
+    /// How long a worker takes for each message, for jobs and request-reply [default: 10ms for jobs, otherwise 0s]
     #[arg(long, value_name = "TIME")]
     #[serde(deserialize_with = "as_flag")]
     pub work: Option<Time>,
+    /// The deadline of each call, up to 25s, for request-reply with --style pipelined or at NATS. Only replies in time
+    /// count as received [default: none]
+    #[arg(long, value_name = "TIME")]
+    #[serde(deserialize_with = "as_flag")]
+    pub deadline: Option<Time>,
     /// The leaseMode of Queen's queues in jobs: partition, or message, with which the workers share one partition
     /// [default: partition]
     #[arg(long, value_name = "MODE")]
@@ -153,7 +158,8 @@ pub struct Settings {
     /// Declares ephemeral queues as sharded, which spreads their partitions over the broker's cores
     #[arg(long)]
     pub sharded: bool,
-    /// Requests of a round trip: push-pop or verbs (request and exchange) [default: push-pop]
+    /// Requests of a round trip: push-pop, verbs (request and exchange), or pipelined (requests and exchange, with
+    /// --depth calls on one connection) [default: push-pop]
     #[arg(long, value_name = "WORD")]
     #[serde(deserialize_with = "as_flag")]
     pub style: Option<Style>,
@@ -229,6 +235,7 @@ impl Settings {
             topic_configs: self.topic_configs.or(base.topic_configs),
             replicas: self.replicas.or(base.replicas),
             work: self.work.or(base.work),
+            deadline: self.deadline.or(base.deadline),
             lease_mode: self.lease_mode.or(base.lease_mode),
             sharded: self.sharded || base.sharded,
             style: self.style.or(base.style),
@@ -264,11 +271,12 @@ impl Settings {
                 "only jobs at an http:// target has lease modes: leave out --lease-mode".into(),
             ));
         }
-        if self.work.is_some() && scenario != Scenario::Jobs {
+        if self.work.is_some() && !matches!(scenario, Scenario::Jobs | Scenario::RequestReply) {
             return Err(CliError::Conflict(
-                "only the scenario jobs has workers that take time: leave out --work".into(),
+                "only jobs and request-reply have workers that take time: leave out --work".into(),
             ));
         }
+        let default_work = Duration::from_millis(if scenario == Scenario::Jobs { 10 } else { 0 });
         let default_spread = if is_durable { Spread::Turns } else { Spread::Uniform };
         let pacing = if self.closed {
             Pacing::Closed
@@ -292,7 +300,8 @@ impl Settings {
             credentials: access::credentials(driver, self)?,
             leaders: None,
             replicas: self.replicas.map(NonZeroUsize::get),
-            work: self.work.map_or(Duration::from_millis(10), |time| *time),
+            work: self.work.map_or(default_work, |time| *time),
+            deadline: self.deadline.map(|time| *time),
             lease_mode,
             pacing,
             duration,

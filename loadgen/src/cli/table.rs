@@ -78,6 +78,13 @@ pub fn table(report: &Report) -> String {
         columns(&mut text, &more);
     }
     targets(&mut text, &report.targets);
+    if let (Some(share), Some(deadline_s)) = (report.in_time_share, report.plan.deadline_s) {
+        let ([received, due], deadline) =
+            ([report.received, report.due].map(units::count), units::micros(deadline_s * 1e6));
+        // Rounded down, so that only all calls are 100 %.
+        let percent = (share * 1e3).floor() / 10.0;
+        let _ = writeln!(text, "{received} of {due} calls answered within {deadline}: {percent} %");
+    }
     failures(&mut text, report);
     let Tolerated { lost, duplicated, reordered } = report.tolerated;
     for (count, what) in [(lost, "lost"), (duplicated, "duplicated"), (reordered, "reordered")] {
@@ -139,7 +146,11 @@ pub fn headline(report: &Report) -> String {
         None => target.clone(),
     };
     let is_used = |name: &str| report.unused.iter().all(|unused| unused.setting != name);
-    let style = if report.style == "verbs" && is_used("style") { " by verbs" } else { "" };
+    let style = match report.style.as_str() {
+        "verbs" if is_used("style") => " by verbs",
+        "pipelined" => ", pipelined",
+        _ => "",
+    };
     let mut shape = match scenario.as_str() {
         "request-reply" | "churn" | "durable-pipe" => format!("{} pairs", plan.pairs),
         "fan-out" => format!("{} groups", plan.groups),
@@ -147,6 +158,8 @@ pub fn headline(report: &Report) -> String {
         "jobs" => format!("{} workers, {} a job", plan.connections, units::micros(plan.work_s.unwrap_or(0.0) * 1e6)),
         _ => format!("{} connections", plan.connections),
     };
+    let work_s = plan.work_s.filter(|_| scenario != "jobs");
+    shape.extend(work_s.map(|work_s| format!(", {} a call", units::micros(work_s * 1e6))));
     for (name, number) in [
         ("depth", plan.depth),
         ("batch", plan.batch),

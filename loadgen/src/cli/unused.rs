@@ -69,6 +69,7 @@ pub fn of(settings: &Settings, plan: &Plan) -> Vec<Unused> {
         topic_configs: _,
         replicas: _,
         work: _,
+        deadline: _,
         lease_mode: _,
         seed: _,
         cpus: _,
@@ -120,7 +121,7 @@ pub fn why(plan: &Plan, setting: &str) -> Option<String> {
     let has_own_queues = matches!(scenario, Parked | DurablePipe);
     let is_drain = scenario == Jobs && plan.prefill > 0;
     let only_pops = is_drain || matches!(scenario, Pop | DurablePop);
-    let has_subscriptions = matches!(driver, DriverKind::Nats | DriverKind::Rembus);
+    let has_subscriptions = driver.has_subscriptions();
     let why = match setting {
         "driver" if scenario.is_durable() => "needs durable queues",
         "warmup" if scenario == Parked => "has no warm-up",

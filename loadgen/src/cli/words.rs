@@ -106,7 +106,8 @@ impl Keyword for LeaseMode {
 
 impl Keyword for Style {
     const KIND: &'static str = "style";
-    const KEYWORDS: &'static [(&'static str, Self)] = &[("push-pop", Self::PushPop), ("verbs", Self::Verbs)];
+    const KEYWORDS: &'static [(&'static str, Self)] =
+        &[("push-pop", Self::PushPop), ("verbs", Self::Verbs), ("pipelined", Self::Pipelined)];
 }
 
 /// A check of a run.

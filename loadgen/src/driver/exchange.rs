@@ -86,7 +86,7 @@ impl<K> Exchange<K> {
 }
 
 /// The code for a refusal by a broker with users, which says what is missing.
-fn right_in(body: &[u8]) -> Option<String> {
+pub(super) fn right_in(body: &[u8]) -> Option<String> {
     let body: serde_json::Value = serde_json::from_slice(body).ok()?;
     let text = body["error"].as_str()?;
     Some(missing_right(&text[text.find("User:")?..]))

@@ -5,6 +5,8 @@
 
 use super::{ProtocolError, parse_number};
 
+const OK: u16 = 200;
+
 /// The status of responses without a body and without a length.
 const NO_CONTENT: u16 = 204;
 
@@ -18,9 +20,11 @@ const HEAD_BYTES_MAX: usize = 64 * 1024;
 pub(super) struct Responses {
     /// The body of a chunked response, reassembled.
     joined: Vec<u8>,
+    /// Whether [`next_piece`](Self::next_piece) is within a chunked response.
+    is_streaming: bool,
 }
 
-/// A complete response.
+/// A complete response, or a piece of a streamed one.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Response<'a> {
     /// The status code.
@@ -31,6 +35,12 @@ pub(super) struct Response<'a> {
     pub(super) bytes: usize,
 }
 
+struct Head {
+    status: u16,
+    framing: Framing,
+    bytes: usize,
+}
+
 enum Framing {
     Length(usize),
     Chunked,
@@ -39,19 +49,30 @@ enum Framing {
 impl Responses {
     /// The response at the start of `input`; `None` while it is incomplete.
     pub(super) fn next<'a>(&'a mut self, input: &'a [u8]) -> Result<Option<Response<'a>>, ProtocolError> {
-        let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-        let mut head = httparse::Response::new(&mut headers);
-        let head_bytes = match head.parse(input) {
-            Ok(httparse::Status::Complete(bytes)) => bytes,
-            Ok(httparse::Status::Partial) if input.len() <= HEAD_BYTES_MAX => return Ok(None),
-            Ok(httparse::Status::Partial) | Err(_) => return Err(ProtocolError),
-        };
-        let status = head.code.ok_or(ProtocolError)?;
-        let rest = &input[head_bytes..];
-        if status == NO_CONTENT {
-            return Ok(Some(Response { status, body: &[], bytes: head_bytes }));
+        head(input)?.map_or(Ok(None), |head| self.whole(head, input))
+    }
+
+    /// The same, but a chunked response with the status 200 comes piece by piece. True for a response's last piece.
+    pub(super) fn next_piece<'a>(&'a mut self, input: &'a [u8]) -> Result<Option<(Response<'a>, bool)>, ProtocolError> {
+        if self.is_streaming {
+            let Some((body, bytes)) = chunk(input)? else { return Ok(None) };
+            self.is_streaming = !body.is_empty();
+            return Ok(Some((Response { status: OK, body, bytes }, body.is_empty())));
         }
-        match framing(head.headers)? {
+        match head(input)? {
+            None => Ok(None),
+            Some(Head { status: OK, framing: Framing::Chunked, bytes }) => {
+                self.is_streaming = true;
+                Ok(Some((Response { status: OK, body: &[], bytes }, false)))
+            }
+            Some(head) => Ok(self.whole(head, input)?.map(|response| (response, true))),
+        }
+    }
+
+    fn whole<'a>(&'a mut self, head: Head, input: &'a [u8]) -> Result<Option<Response<'a>>, ProtocolError> {
+        let Head { status, framing, bytes: head_bytes } = head;
+        let rest = &input[head_bytes..];
+        match framing {
             Framing::Length(length) => {
                 Ok(rest.get(..length).map(|body| Response { status, body, bytes: head_bytes + length }))
             }
@@ -62,6 +83,20 @@ impl Responses {
             }
         }
     }
+}
+
+/// The head at the start of `input`; `None` while it is incomplete.
+fn head(input: &[u8]) -> Result<Option<Head>, ProtocolError> {
+    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+    let mut head = httparse::Response::new(&mut headers);
+    let bytes = match head.parse(input) {
+        Ok(httparse::Status::Complete(bytes)) => bytes,
+        Ok(httparse::Status::Partial) if input.len() <= HEAD_BYTES_MAX => return Ok(None),
+        Ok(httparse::Status::Partial) | Err(_) => return Err(ProtocolError),
+    };
+    let status = head.code.ok_or(ProtocolError)?;
+    let framing = if status == NO_CONTENT { Framing::Length(0) } else { framing(head.headers)? };
+    Ok(Some(Head { status, framing, bytes }))
 }
 
 fn framing(headers: &[httparse::Header<'_>]) -> Result<Framing, ProtocolError> {
@@ -84,25 +119,34 @@ fn framing(headers: &[httparse::Header<'_>]) -> Result<Framing, ProtocolError> {
 /// `None` while the last chunk or its trailer is incomplete.
 fn join_chunks(input: &[u8], body: &mut Vec<u8>) -> Result<Option<usize>, ProtocolError> {
     let mut at = 0;
-    loop {
-        let (bytes, size) = match httparse::parse_chunk_size(&input[at..]).map_err(|_| ProtocolError)? {
-            httparse::Status::Complete(found) => found,
-            httparse::Status::Partial => return Ok(None),
-        };
+    while let Some((data, bytes)) = chunk(&input[at..])? {
         at += bytes;
-        if size == 0 {
-            return skip_trailer(input, at);
+        if data.is_empty() {
+            return Ok(Some(at));
         }
-        let size = usize::try_from(size).map_err(|_| ProtocolError)?;
-        let Some(end) = at.checked_add(size).filter(|end| end.saturating_add(2) <= input.len()) else {
-            return Ok(None);
-        };
-        if &input[end..end + 2] != b"\r\n" {
-            return Err(ProtocolError);
-        }
-        body.extend_from_slice(&input[at..end]);
-        at = end + 2;
+        body.extend_from_slice(data);
     }
+    Ok(None)
+}
+
+/// The data of the chunk at the start of `input`, and how many bytes it takes; `None` while it is incomplete. The last
+/// chunk has no data, and takes its trailer too.
+fn chunk(input: &[u8]) -> Result<Option<(&[u8], usize)>, ProtocolError> {
+    let (at, size) = match httparse::parse_chunk_size(input).map_err(|_| ProtocolError)? {
+        httparse::Status::Complete(found) => found,
+        httparse::Status::Partial => return Ok(None),
+    };
+    if size == 0 {
+        return Ok(skip_trailer(input, at)?.map(|end| (&input[..0], end)));
+    }
+    let size = usize::try_from(size).map_err(|_| ProtocolError)?;
+    let Some(end) = at.checked_add(size).filter(|end| end.saturating_add(2) <= input.len()) else {
+        return Ok(None);
+    };
+    if &input[end..end + 2] != b"\r\n" {
+        return Err(ProtocolError);
+    }
+    Ok(Some((&input[at..end], end + 2)))
 }
 
 /// The end of the trailer: the lines after the last chunk, up to an empty one.

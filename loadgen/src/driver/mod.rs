@@ -5,6 +5,7 @@
 //! timeouts and retries (`run::connection`); the role decides what to do next (`run::role`). To add a protocol,
 //! implement the trait here and add a variant to [`DriverKind`].
 
+mod calls;
 mod durable;
 mod exchange;
 mod http;
@@ -31,6 +32,9 @@ use crate::{
 
 /// The code for a password that is wrong or missing.
 pub const LOGIN_REFUSED: &str = "login_refused";
+
+/// The code for a proxy that forwards one request at a time.
+pub const NO_PIPELINING: &str = "no_pipelining";
 
 /// How the code of a refusal begins that goes on to name a missing right.
 pub const MISSING_RIGHT: &str = "forbidden: ";
@@ -134,6 +138,19 @@ pub trait Driver {
         unreachable!("round trips take two steps with this driver")
     }
 
+    /// False once the broker has said that it stops. The connection is given up when its open calls have ended.
+    fn takes_calls(&self) -> bool {
+        true
+    }
+
+    /// Starts one of many calls in flight, whose ids are consecutive. It may wait for [`Self::flush_calls`].
+    fn call(&mut self, _id: u64, queue: &str, payload: &[u8], out: &mut Vec<u8>) {
+        self.request(queue, payload, 0, out);
+    }
+
+    /// Appends the calls that wait for their batch.
+    fn flush_calls(&mut self, _out: &mut Vec<u8>) {}
+
     /// Appends replies, each to the name that came with its request, and a wait for up to `max` more requests. Only for
     /// drivers whose [`round_trip`] takes one step.
     fn exchange(&mut self, _: &Replies, _: Source<'_>, _max: usize, _wait_ms: u64, _out: &mut Vec<u8>) -> AnswerCount {
@@ -167,6 +184,13 @@ pub enum Event<'a> {
         payload: &'a [u8],
         /// Where to send the reply or the ack, if the protocol has such a field.
         reply_to: Option<&'a [u8]>,
+    },
+    /// A [call](Driver::call) has ended, in a protocol that has ids for them.
+    CallEnded {
+        /// Its id.
+        id: u64,
+        /// The payload of its reply, or the reason or code of its failure.
+        result: Result<&'a [u8], &'a str>,
     },
     /// A part of the oldest operation failed. Its answer is still to come.
     PartRefused {
@@ -275,7 +299,9 @@ pub enum RoundTrip {
 #[must_use]
 pub fn round_trip(kind: DriverKind, style: Style) -> RoundTrip {
     match (kind, style) {
-        (DriverKind::Nats | DriverKind::Rembus, _) | (DriverKind::Queen, Style::Verbs) => RoundTrip::OneStep,
+        (DriverKind::Nats | DriverKind::Rembus, _) | (DriverKind::Queen, Style::Verbs | Style::Pipelined) => {
+            RoundTrip::OneStep
+        }
         _ => RoundTrip::PushPop,
     }
 }
@@ -298,6 +324,11 @@ pub fn new(plan: &Plan, broker: usize, client: &Client) -> Box<dyn Driver> {
     let headers = || target.headers(&plan.credentials);
     let session = || nats_session::Session::new(&plan.credentials, target.tls.is_some());
     match plan.driver {
+        DriverKind::Queen
+            if plan.style == Style::Pipelined && matches!(client.subscription, Subscription::Inbox(_)) =>
+        {
+            Box::new(calls::Calls::new(&headers(), plan.reply_timeout().as_millis(), plan.deadline.is_some()))
+        }
         DriverKind::Queen => Box::new(queen::Queen::new(&headers()).sharded(plan.is_sharded)),
         DriverKind::Durable => Box::new(durable::Durable::new(&headers()).with_options_of(plan)),
         DriverKind::Kafka => Box::new(kafka::Kafka::new(plan, broker, client)),
@@ -446,6 +477,7 @@ mod testing {
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub(super) enum OwnedEvent {
         Message(String, Option<String>),
+        CallEnded(u64, Result<String, String>),
         PartRefused(String),
         Buffered,
         Answered(u64),
@@ -458,6 +490,7 @@ mod testing {
         match event {
             Event::Message { payload, reply_to } => OwnedEvent::Message(text(payload), reply_to.map(text)),
             Event::PartRefused { code } => OwnedEvent::PartRefused(code.into()),
+            Event::CallEnded { id, result } => OwnedEvent::CallEnded(id, result.map(text).map_err(Into::into)),
             Event::Buffered => OwnedEvent::Buffered,
             Event::Answered { pushed } => OwnedEvent::Answered(pushed),
             Event::Unavailable { code } => OwnedEvent::Unavailable(code.into()),

@@ -36,9 +36,6 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// How long it may take to reopen a link.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a call may take in a cluster. One that has died with its worker holds up its requester until then.
-const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// How often each broker may refuse a connection before the run begins. It may not have noticed yet that those of the
 /// preparation or of an earlier run are closed.
 const REFUSALS_MAX: usize = 10;
@@ -159,6 +156,8 @@ impl Connection {
             }
             if open.write().is_err() {
                 self.on_loss(link, &Loss::Disconnected, core);
+            } else if !open.driver.takes_calls() && !self.role.is_busy() {
+                self.on_loss(link, &Loss::Unavailable("stopping".into()), core);
             }
         }
         true
@@ -205,7 +204,9 @@ impl Connection {
             // The role would take it for the answer to the request that it is going to retry.
             _ if loss.is_some() => {}
             Event::Unavailable { code } if core.plan.is_cluster() => loss = Some(Loss::Unavailable(code.to_owned())),
-            Event::Refused { code } if denial::is_final(code) => core.shared.deny(code),
+            Event::Refused { code } | Event::CallEnded { result: Err(code), .. } if denial::is_final(code) => {
+                core.shared.deny(code)
+            }
             Event::Refused { code } if is_in_handshake => loss = Some(Loss::Refused(code.to_owned())),
             event => self.role.on_event(event, core),
         });
@@ -269,7 +270,7 @@ impl Connection {
             State::Opening(_) => None,
             State::Open(open) if open.is_in_handshake => Some(open.opened_ns + timeout_ns),
             State::Open(_) if core.plan.is_cluster() && !self.role.retries() => {
-                self.role.deadline_ns(nanos(CALL_TIMEOUT))
+                self.role.deadline_ns(nanos(core.plan.cluster_call_timeout()))
             }
             State::Open(_) => self.role.deadline_ns(timeout_ns),
         }

@@ -120,7 +120,7 @@ impl Control {
                     answer = Some(Err(Failure::Refused(code.to_owned(), None)));
                 }
                 Event::Message { payload, .. } => on_message(payload),
-                Event::Buffered => {}
+                Event::Buffered | Event::CallEnded { .. } => {}
             };
             let decoded = self.driver.decode(&self.input, on_event);
             let mut said = self.driver.take_reasons().into_iter();

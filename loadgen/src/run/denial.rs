@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use rustls::{CertificateError, Error};
 
 use crate::{
-    driver::{LOGIN_REFUSED, MISSING_RIGHT},
+    driver::{LOGIN_REFUSED, MISSING_RIGHT, NO_PIPELINING},
     plan::{DriverKind, Plan, Target},
 };
 
@@ -14,7 +14,7 @@ const GIVE_PASSWORD: &str = "pass --user and --password-file";
 
 /// Whether every further request would be refused with this code too, so that there is nothing left to measure.
 pub(super) fn is_final(code: &str) -> bool {
-    matches!(code, "auth_required" | "invalid_token" | "token_expired" | "http_401" | LOGIN_REFUSED)
+    matches!(code, "auth_required" | "invalid_token" | "token_expired" | "http_401" | LOGIN_REFUSED | NO_PIPELINING)
         || is_forbidden(code)
 }
 
@@ -34,9 +34,14 @@ fn schemes(plan: &Plan) -> (&'static str, &'static str) {
     }
 }
 
-/// Explains a refusal that is about access. `None` for any other.
+/// Explains a refusal that is about access, or that is final. `None` for any other.
 pub(super) fn of_code(plan: &Plan, url: &str, code: &str) -> Option<String> {
     let (has_token, has_password) = (plan.credentials.token.is_some(), plan.credentials.password.is_some());
+    if code == NO_PIPELINING {
+        return Some(format!(
+            "{url} does not pass pipelined requests on: name the brokers or a TCP balancer, or use --style verbs"
+        ));
+    }
     if let Some(right) = code.strip_prefix(MISSING_RIGHT) {
         let role = if has_token { "; without such a rule, the token needs the role read-write" } else { "" };
         return Some(format!("{url} does not allow this: {right}. A run's queues have the prefix lg-{role}"));

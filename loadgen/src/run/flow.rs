@@ -9,7 +9,7 @@ use crate::{
     check::Ledger,
     driver::{OverflowPolicy, RoundTrip, Subscription, round_trip},
     gaps::Gaps,
-    plan::{DriverKind, Plan, Scenario},
+    plan::{DriverKind, Plan, Scenario, Style},
 };
 
 /// How many messages the `pop` scenario keeps in each queue. Brokers allow more by default.
@@ -347,5 +347,5 @@ pub(super) fn has_new_inboxes(plan: &Plan) -> bool {
 
 /// How many requests a requester has in flight. Other drivers open a connection for each.
 pub(super) fn calls_per_connection(plan: &Plan) -> usize {
-    if plan.driver == DriverKind::Nats { plan.depth } else { 1 }
+    if plan.driver == DriverKind::Nats || plan.style == Style::Pipelined { plan.depth } else { 1 }
 }

@@ -1,9 +1,11 @@
 //! Which plans can be run, and with which driver.
 
+use std::time::Duration;
+
 use super::RunError;
 use crate::{
     payload,
-    plan::{DriverKind, Plan, Scenario, Size, Style},
+    plan::{DriverKind, Plan, REPLY_TIMEOUT_MAX, Scenario, Size, Style},
 };
 
 /// Checks that the plan is possible.
@@ -64,6 +66,7 @@ pub(super) fn check(plan: &Plan) -> Result<(), RunError> {
     if !(0.0..=1.0).contains(&plan.incompressible) {
         return refuse(format!("the incompressible share is {}, but must be from 0 to 1", plan.incompressible));
     }
+    check_calls(plan)?;
     match (plan.driver, plan.scenario, plan.style) {
         (DriverKind::Queen | DriverKind::Nats | DriverKind::Redis | DriverKind::Rembus, scenario, _)
             if scenario.is_durable() =>
@@ -101,4 +104,21 @@ pub(super) fn check(plan: &Plan) -> Result<(), RunError> {
         }
         _ => Ok(()),
     }
+}
+
+fn check_calls(plan: &Plan) -> Result<(), RunError> {
+    let refuse = |text: String| Err(RunError::Unsupported(text));
+    let is_request_reply = plan.scenario == Scenario::RequestReply;
+    let is_pipelined = plan.style == Style::Pipelined;
+    if is_pipelined && !(is_request_reply && plan.driver == DriverKind::Queen) {
+        return refuse("only request-reply on Queen's ephemeral queues can be pipelined: leave out --style".into());
+    }
+    let Some(deadline) = plan.deadline else { return Ok(()) };
+    if !(is_pipelined || is_request_reply && plan.driver == DriverKind::Nats) {
+        return refuse("--deadline needs request-reply, with --style pipelined or at a nats:// target".into());
+    }
+    if !(Duration::from_millis(1)..=REPLY_TIMEOUT_MAX).contains(&deadline) {
+        return refuse(format!("--deadline is {deadline:?}, but must be from 1ms to {REPLY_TIMEOUT_MAX:?}"));
+    }
+    Ok(())
 }

@@ -81,6 +81,7 @@ def assert_refused(done, fault):
         ("mixed", "http", CLIENT),
         ("push-pop --size 600000", "http", CLIENT),
         ("request-reply", "rembus", CLIENT),
+        ("request-reply --style pipelined --depth 4", "http", CLIENT),
         ("durable-push", "http", OPERATOR),
         ("churn --driver durable", "http", OPERATOR),
         ("push-pop", "kafka", OPERATOR),

@@ -129,6 +129,11 @@ def test_the_verdict_says_that_failures_are_left_out_and_the_report_says_why_the
     assert 'errors: http_5xx (500 no "room" for (not shown))' in text and "t0k3n" not in text + json.dumps(report)
 
 
+def test_pipelined_calls_are_refused_at_a_proxy_that_forwards_one_request_at_a_time(start, listen):
+    _, text = end(start("request-reply --style pipelined --pairs 1", listen(http(lambda *_: None))), 2)
+    assert "does not pass pipelined requests on" in text
+
+
 def test_each_target_has_its_own_figures(start, listen):
     targets = [pushes(lambda _: PUSHED), pushes(lambda _: time.sleep(0.05) or PUSHED), pushes(lambda _: (429, {"code": "full"}))]
     targets = [listen(talk) for talk in targets]

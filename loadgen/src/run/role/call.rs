@@ -1,4 +1,6 @@
-//! Sends requests whose replies arrive by subscription, in any order.
+//! Makes calls whose replies arrive in any order: by subscription, or as the lines of a streamed response.
+//!
+//! With a deadline, only a reply in time counts as received. A failure counts where its call was due, as a reply does.
 
 use std::collections::VecDeque;
 
@@ -8,19 +10,71 @@ use super::{
 };
 use crate::{
     driver::{Driver, Event},
-    run::{core::Core, flow::calls_per_connection, sizes::Sizes},
+    plan::Style,
+    run::{core::Core, flow::calls_per_connection, shared::nanos, sizes::Sizes},
 };
 
 /// One caller.
 pub(super) struct Caller {
     requests: Requests,
+    slot: usize,
     /// In the order of their numbers.
     in_flight: VecDeque<Request>,
+    /// How long a call may stay open on a healthy link, if anything ends it.
+    wait_ns: u64,
+    /// Whether it ends its calls at their deadline itself, because the broker does not.
+    has_timer: bool,
+    /// When it is woken for that.
+    alarm_ns: u64,
 }
 
 impl Caller {
     pub(super) fn new(pacer: usize, slot: usize, producer: usize, sizes: Sizes, core: &Core) -> Self {
-        Self { requests: Requests::new(pacer, slot, producer, sizes, core), in_flight: VecDeque::new() }
+        let plan = &core.plan;
+        let is_pipelined = plan.style == Style::Pipelined;
+        Self {
+            requests: Requests::new(pacer, slot, producer, sizes, core),
+            slot,
+            in_flight: VecDeque::new(),
+            wait_ns: if is_pipelined { nanos(plan.reply_timeout()) } else { plan.deadline.map_or(0, nanos) },
+            has_timer: !is_pipelined && plan.deadline.is_some(),
+            alarm_ns: 0,
+        }
+    }
+
+    fn remove(&mut self, number: u64) -> Option<Request> {
+        let at = self.in_flight.binary_search_by_key(&number, |request| request.number).ok()?;
+        self.in_flight.remove(at)
+    }
+
+    fn on_reply(&self, request: &Request, core: &mut Core) {
+        if core.plan.deadline.is_some_and(|deadline| core.now_ns > request.due_ns + nanos(deadline)) {
+            self.fail(request, "late_reply", core);
+        } else {
+            self.requests.record_reply(request, core);
+        }
+    }
+
+    fn fail(&self, request: &Request, code: &str, core: &mut Core) {
+        core.recorder.failed(code, request.due_ns, 1);
+        self.requests.mark_unconfirmed(request);
+    }
+
+    fn on_end(&mut self, id: u64, result: Result<&[u8], &str>, core: &mut Core) {
+        // A second reply has to reach the ledger too.
+        let reply = result.map(|payload| self.requests.on_message(payload));
+        let Some(request) = self.remove(id) else { return core.recorder.failed("wrong_reply", core.now_ns, 1) };
+        match reply {
+            Ok(Reply::To(number)) if number == id => self.on_reply(&request, core),
+            Ok(Reply::Corrupt) => {}
+            Ok(Reply::To(_) | Reply::Stray) => self.fail(&request, "wrong_reply", core),
+            Err(code) => self.fail(&request, code, core),
+        }
+    }
+
+    /// When the oldest call has waited for long enough.
+    fn first_end_ns(&self) -> Option<u64> {
+        self.in_flight.front().map(|request| request.sent_ns + self.wait_ns)
     }
 }
 
@@ -29,14 +83,14 @@ impl Role for Caller {
         match event {
             Event::Message { payload, .. } => match self.requests.on_message(payload) {
                 Reply::To(number) => {
-                    let at = self.in_flight.binary_search_by_key(&number, |request| request.number);
-                    if let Some(request) = at.ok().and_then(|at| self.in_flight.remove(at)) {
-                        self.requests.record_reply(&request, core);
+                    if let Some(request) = self.remove(number) {
+                        self.on_reply(&request, core);
                     }
                 }
                 Reply::Corrupt => _ = self.in_flight.pop_front(),
                 Reply::Stray => {}
             },
+            Event::CallEnded { id, result } => self.on_end(id, result, core),
             Event::Buffered | Event::Answered { .. } => {}
             Event::Refused { code } | Event::Unavailable { code } | Event::PartRefused { code } => {
                 core.recorder.failed(code, core.now_ns, 1);
@@ -49,11 +103,28 @@ impl Role for Caller {
     }
 
     fn send(&mut self, driver: &mut dyn Driver, out: &mut Vec<u8>, core: &mut Core) {
+        if !driver.takes_calls() {
+            return core.stop_waiting(self.slot);
+        }
+        while self.has_timer
+            && self.first_end_ns().is_some_and(|end_ns| end_ns <= core.now_ns)
+            && let Some(request) = self.in_flight.pop_front()
+        {
+            self.fail(&request, "timeout", core);
+        }
         while self.in_flight.len() < calls_per_connection(&core.plan)
             && let Some(request) = self.requests.take(core)
         {
-            driver.request(&self.requests.flow.queues[request.queue], self.requests.payload(), 0, out);
+            driver.call(request.number, &self.requests.flow.queues[request.queue], self.requests.payload(), out);
             self.in_flight.push_back(request);
+        }
+        driver.flush_calls(out);
+        if self.has_timer
+            && self.alarm_ns <= core.now_ns
+            && let Some(end_ns) = self.first_end_ns()
+        {
+            self.alarm_ns = end_ns;
+            core.wake_at(self.slot, end_ns);
         }
     }
 
@@ -69,6 +140,6 @@ impl Role for Caller {
     }
 
     fn deadline_ns(&self, timeout_ns: u64) -> Option<u64> {
-        self.in_flight.front().map(|request| request.sent_ns + timeout_ns)
+        self.first_end_ns().map(|end_ns| end_ns + timeout_ns)
     }
 }

@@ -85,6 +85,7 @@ impl Role for Filler {
 
     fn on_event(&mut self, event: Event<'_>, core: &mut Core) {
         match event {
+            Event::CallEnded { .. } => {}
             Event::Buffered => self.producer.on_buffered(&self.flow, core),
             Event::Answered { pushed } => {
                 let _ = self.producer.on_answer();

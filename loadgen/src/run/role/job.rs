@@ -126,7 +126,7 @@ impl Role for JobWorker {
                 self.free_at_ns = self.free_at_ns.max(core.now_ns + REFUSAL_PAUSE_NS);
             }
             Event::PartRefused { code } => core.recorder.failed(code, core.now_ns, 1),
-            Event::Buffered => {}
+            Event::Buffered | Event::CallEnded { .. } => {}
         }
     }
 

@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     driver::{Driver, Event},
-    plan::DriverKind,
+    plan::Style,
 };
 
 /// How long a pop waits in the broker before it is repeated, in milliseconds. It is shorter than the answer timeout, so
@@ -118,7 +118,7 @@ pub(super) fn new(spec: &ConnectionSpec, slot: usize, sizes: Sizes, core: &Core)
         Job::Pop { queue, group, partition } => per_leader::consumer(&flow.queues[queue], core, || {
             Box::new(Popper::new(spec.flow, slot, queue, group, partition, core))
         }),
-        Job::Request { producer } if matches!(core.plan.driver, DriverKind::Nats | DriverKind::Rembus) => {
+        Job::Request { producer } if core.plan.style == Style::Pipelined || core.plan.driver.has_subscriptions() => {
             Box::new(Caller::new(spec.flow, slot, producer, sizes, core))
         }
         Job::Request { producer } => Box::new(Requester::new(spec.flow, slot, producer, sizes, core)),

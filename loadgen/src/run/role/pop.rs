@@ -156,7 +156,7 @@ impl Role for Popper {
                 self.is_paused = !self.is_paced;
             }
             Event::PartRefused { code } => core.recorder.failed(code, core.now_ns, 1),
-            Event::Buffered => {}
+            Event::Buffered | Event::CallEnded { .. } => {}
         }
     }
 

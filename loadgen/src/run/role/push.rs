@@ -96,6 +96,7 @@ impl Role for Pusher {
 
     fn on_event(&mut self, event: Event<'_>, core: &mut Core) {
         match event {
+            Event::CallEnded { .. } => {}
             Event::Buffered => self.producer.on_buffered(&self.flow, core),
             Event::Answered { pushed } => {
                 let Some(push) = self.producer.on_answer() else { return };

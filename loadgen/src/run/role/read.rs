@@ -56,7 +56,7 @@ impl Role for Reader {
                 self.is_paused = true;
             }
             Event::PartRefused { code } => core.recorder.failed(code, core.now_ns, 1),
-            Event::Buffered => {}
+            Event::Buffered | Event::CallEnded { .. } => {}
         }
     }
 

@@ -6,12 +6,9 @@ use super::{
 };
 use crate::{
     driver::{Destination, Driver, Event, RoundTrip, Source},
+    plan::REPLY_TIMEOUT_MAX,
     run::{core::Core, flow, sizes::Sizes},
 };
-
-/// How long the broker waits for a reply, in milliseconds, if its protocol has requests. It is shorter than the answer
-/// timeout.
-const REPLY_TIMEOUT_MS: u64 = 25_000;
 
 /// One requester.
 pub(super) struct Requester {
@@ -96,7 +93,7 @@ impl Requester {
                 RequestState::Pushing
             }
             RoundTrip::OneStep => {
-                driver.request(queue, self.requests.payload(), REPLY_TIMEOUT_MS, out);
+                driver.request(queue, self.requests.payload(), REPLY_TIMEOUT_MAX.as_millis() as u64, out);
                 RequestState::Requesting
             }
         };
@@ -125,6 +122,7 @@ impl Role for Requester {
                 }
             }
             Event::PartRefused { code } => core.recorder.failed(code, core.now_ns, 1),
+            Event::CallEnded { .. } => {}
             Event::Buffered => {
                 let number = self.current.number;
                 self.requests.flow.ledger.mark_buffered(self.requests.producer, 0, number..number + 1);

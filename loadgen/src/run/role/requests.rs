@@ -31,7 +31,7 @@ pub(super) struct Requests {
 pub(super) struct Request {
     pub(super) number: u64,
     pub(super) queue: usize,
-    due_ns: u64,
+    pub(super) due_ns: u64,
     pub(super) sent_ns: u64,
 }
 

@@ -1,6 +1,8 @@
 //! Answers requests. Each reply is a copy of the request's payload.
+//!
+//! A worker takes the plan's time for each request, one after the other. It does not look at deadlines.
 
-use std::sync::Arc;
+use std::{collections::VecDeque, sync::Arc};
 
 use super::{Loss, POP_WAIT_MS, Role, note_refusal, pop::verified_header};
 use crate::{
@@ -8,6 +10,7 @@ use crate::{
     run::{
         core::Core,
         flow::{self, Flow},
+        shared::nanos,
     },
 };
 
@@ -19,16 +22,27 @@ pub(super) struct Worker {
     steps: RoundTrip,
     /// Each request has a new inbox, instead of one per requester.
     has_new_inboxes: bool,
+    is_subscriber: bool,
     state: WorkerState,
     /// A request was refused: pause briefly before the next.
     is_paused: bool,
     sent_ns: u64,
+    /// Replies that it still works on, oldest first. Those of a pop outlast a link.
+    unfinished: VecDeque<Unfinished>,
     /// Replies that are not sent yet.
     replies: Replies,
     /// The requesters and the numbers of the requests that it has popped last.
     popped: Vec<(usize, u64)>,
-    /// One of these replies, as a push.
+    /// Where the latest reply goes.
+    name: Vec<u8>,
+    /// One of the replies, as a push.
     batch: Batch,
+}
+
+struct Unfinished {
+    done_ns: u64,
+    name: Vec<u8>,
+    payload: Vec<u8>,
 }
 
 /// What the worker waits for.
@@ -52,28 +66,50 @@ impl Worker {
             queue,
             steps: flow::steps(&core.plan),
             has_new_inboxes: flow::has_new_inboxes(&core.plan),
+            is_subscriber: core.plan.driver.has_subscriptions(),
             state: WorkerState::Idle,
             is_paused: false,
             sent_ns: 0,
+            unfinished: VecDeque::new(),
             replies: Replies::default(),
             popped: Vec::new(),
+            name: Vec::new(),
             batch: Batch::default(),
         }
     }
 
     fn on_message(&mut self, message: &[u8], reply_to: Option<&[u8]>, core: &mut Core) {
         let flow = &*self.flow;
+        self.name.clear();
         match self.steps {
             RoundTrip::PushPop => {
                 let Some(header) = verified_header(message, flow) else { return };
                 self.popped.push((header.producer as usize, header.sequence));
                 let number = self.has_new_inboxes.then_some(header.sequence);
-                self.replies.add(|out| flow.append_inbox(header.producer.into(), number, out), message);
+                flow.append_inbox(header.producer.into(), number, &mut self.name);
             }
             RoundTrip::OneStep => match reply_to {
-                Some(name) => self.replies.add(|out| out.extend_from_slice(name), message),
-                None => core.recorder.failed("no_reply_to", core.now_ns, 1),
+                Some(name) => self.name.extend_from_slice(name),
+                None => return core.recorder.failed("no_reply_to", core.now_ns, 1),
             },
+        }
+        if core.plan.work.is_zero() {
+            return self.replies.add(|out| out.extend_from_slice(&self.name), message);
+        }
+        let begin_ns = self.unfinished.back().map_or(0, |last| last.done_ns).max(core.now_ns);
+        let done_ns = begin_ns.saturating_add(nanos(core.plan.work));
+        self.unfinished.push_back(Unfinished { done_ns, name: self.name.clone(), payload: message.to_vec() });
+    }
+
+    /// Makes the replies ready whose time is over. Without a subscription, those of one pop leave together.
+    fn work(&mut self, core: &mut Core) {
+        while let Some(next) = if self.is_subscriber { self.unfinished.front() } else { self.unfinished.back() } {
+            if next.done_ns > core.now_ns {
+                return core.wake_at(self.slot, next.done_ns);
+            }
+            if let Some(Unfinished { name, payload, .. }) = self.unfinished.pop_front() {
+                self.replies.add(|out| out.extend_from_slice(&name), &payload);
+            }
         }
     }
 
@@ -90,6 +126,7 @@ impl Role for Worker {
     fn on_event(&mut self, event: Event<'_>, core: &mut Core) {
         match event {
             Event::Message { payload, reply_to } => self.on_message(payload, reply_to, core),
+            Event::CallEnded { .. } => {}
             Event::Buffered => {
                 let WorkerState::Replying(left) = self.state else { return };
                 let (producer, number) = self.popped[self.popped.len() - left];
@@ -113,8 +150,9 @@ impl Role for Worker {
     }
 
     fn send(&mut self, driver: &mut dyn Driver, out: &mut Vec<u8>, core: &mut Core) {
+        self.work(core);
         let can_send = match self.state {
-            WorkerState::Idle => true,
+            WorkerState::Idle => self.is_subscriber || self.unfinished.is_empty(),
             WorkerState::Streaming => !self.replies.is_empty(),
             WorkerState::Popping | WorkerState::Replying(_) => false,
         };
@@ -154,6 +192,9 @@ impl Role for Worker {
 
     fn on_loss(&mut self, _loss: &Loss, _core: &mut Core) -> u64 {
         self.replies.clear();
+        if self.is_subscriber {
+            self.unfinished.clear();
+        }
         u64::from(std::mem::replace(&mut self.state, WorkerState::Idle) != WorkerState::Idle)
     }
 
