@@ -15,6 +15,10 @@ BASELINE_CONTESTS = ("request-reply-8", "verbs-8", "push", "batches", "durable-b
 # How long a busy shard spins by default. With fewer than four cores it takes the setting.
 SPIN_US = 1000
 
+# The calls a second that the worker of the contests `overload-…` can do, and those that it is offered.
+WORKER_PER_S = 50
+OFFERED_PER_S = (25, 50, 60, 100)
+
 # The names of the metrics in reports.
 METRICS = {
     "p50": "median",
@@ -27,6 +31,7 @@ METRICS = {
     "bytes_each": "memory of each",
     "commits_each": "commits per job",
     "interval_us": "time per message",
+    "missed_share": "missed of the possible replies",
 }
 
 
@@ -83,6 +88,9 @@ class Contest:
     # If set, the client libraries of this language make calls, instead of loadgen.
     language: str = None
     in_flight: int = 1
+    # The shortest warm-up and measured part that the load needs, whatever the options say.
+    warmup_min_s: float = 0
+    measured_min_s: float = 0
 
     def among(self, missing, placements):
         """The same contest without the missing servers, and only in the given placements.
@@ -150,6 +158,24 @@ def by_a_client(language, in_flight, rate_at_least, *limits):
         (PINNED,),
         language=language,
         in_flight=in_flight,
+    )
+
+
+def overload(offered_per_s: int) -> Contest:
+    """Compares the replies within a deadline. The worker is so slow that no server needs much CPU time."""
+    work = f"{1000 // WORKER_PER_S}ms"
+    return Contest(
+        f"overload-{offered_per_s}",
+        f"{offered_per_s} calls a second with a deadline of 1 s, to a worker that can do {WORKER_PER_S}",
+        # With this depth, no call waits in the caller.
+        ("request-reply", "--pairs", "1", "--depth", "1000", "--work", work, "--deadline", "1s", "--allow", "errors"),
+        (queen("--style", "pipelined"), Side("nats", "nats")),
+        (Limit("missed_share", 0.1),),
+        (PINNED,),
+        pace=("--rate", str(offered_per_s)),
+        # At 60 a second, the backlog takes five seconds to reach the deadline.
+        warmup_min_s=5,
+        measured_min_s=10,
     )
 
 
@@ -347,6 +373,7 @@ CONTESTS = (
         (PINNED,),
         pace=("--rate", "5000"),
     ),
+    *map(overload, OFFERED_PER_S),
     by_a_client("python", 1, 1.4),
     by_a_client("python", 64, 1.5),
     by_a_client("rust", 1, 1.2),

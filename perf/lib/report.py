@@ -183,7 +183,8 @@ def markdown(result, kind):
         f"`{result['command']}` at {result['commit']}, on {machine_text(result['machine'])}.",
         "",
         f"Rounds: {result['rounds']}. Each side in turns, {result['measured_s']:g} s after {result['warmup_s']:g} s of"
-        " warm-up, on a new server for every run. A ratio is ours over the other's within one round. The figure is the"
+        " warm-up unless its command says otherwise, on a new server for every run."
+        " A ratio is ours over the other's within one round. The figure is the"
         " median of the rounds, with the smallest and the largest in brackets. *Pinned*: the server runs on core 0, the"
         " load on core 1. *Free*: the kernel places both, except the broker's own shards. The broker has one data shard"
         " (`QUEEN_DATA_CPUS=0`) unless stated otherwise. perf/README.md says how to read this.",
@@ -270,6 +271,8 @@ def figure(metric, value):
         return "—"
     if metric == "peak_bytes":
         return f"{value / MIB:,.1f} MiB"
+    if metric == "missed_share":
+        return f"{value:.1%}"
     if metric == "commits_each":
         return f"{value:.3f}"
     if metric == "bytes_each":

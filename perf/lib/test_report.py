@@ -9,7 +9,7 @@ import unittest
 from unittest import mock
 
 from lib import report
-from lib.contests import PINNED, Contest, Limit, Side
+from lib.contests import PINNED, Contest, Limit, Side, overload
 from lib.turns import Timing, Tools, Turns, measurement, with_store_us
 
 LATENCIES = ("p50", "p99", "p999", "max")
@@ -46,6 +46,27 @@ class Measurement(unittest.TestCase):
         self.assertEqual(with_store_us(of | {"postgres": None}), 3.0)
         self.assertIsNone(with_store_us(of | {"scenario": "push"}))
         self.assertIsNone(with_store_us(of | {"server": used | {"cpu_us_per_message": None}}))
+
+
+class Overload(unittest.TestCase):
+    def measured(self, offered_per_s, in_time_per_s, **errors):
+        plan = {"rate_per_s": offered_per_s, "pairs": 1, "work_s": 0.02, "deadline_s": 1}
+        counts = {"due": 10 * offered_per_s, "duration_s": 10, "errors": sum(errors.values()), "errors_by_kind": errors}
+        reported = {"rate_per_s": in_time_per_s, "latency_us": dict.fromkeys(LATENCIES, 0), "server": None, "plan": plan}
+        return measurement(reported | counts, pathlib.Path("scratch/queen.json"))
+
+    def test_the_limit_is_nine_tenths_of_the_load_or_of_the_capacity(self):
+        for offered, in_time, held in (25, 23, True), (25, 22, False), (100, 46, True), (100, 44, False), (100, 0, False):
+            (row,) = report.judged(overload(offered), PINNED, [{"queen": self.measured(offered, in_time)}])
+            self.assertEqual(row["verdict"] == "held", held, report.limit_text(row))
+
+    def test_a_missed_deadline_is_no_fault_but_another_error_is(self):
+        self.assertEqual(self.measured(100, 46, timeout=9, too_late=500, queue_full=2)["faults"], {"errors": 2})
+
+    def test_short_options_do_not_end_a_run_before_its_backlog_stands(self):
+        contest = overload(60)
+        command = Turns(None, Timing(1, 0.5, 20)).load_command(contest, PINNED, contest.sides[0])
+        self.assertIn("--warmup 5s --duration 20s", " ".join(command))
 
 
 class Rounds(unittest.TestCase):

@@ -9,11 +9,12 @@ import re
 import shutil
 import subprocess
 import threading
+from typing import Any
 
 from .broker import exchange, record_answers, start_broker, start_floor
 from .calls import call
 from .harness.children import HOST, Failed
-from .contests import PINNED
+from .contests import PINNED, Contest
 from .flood import flood
 from .neighbours import Neighbour
 from .numbers import median
@@ -24,6 +25,8 @@ SERVER_CPU, LOAD_CPU = 0, 1
 
 # What wrk, or one of our scripts for it, prints if requests have failed.
 TROUBLES = ("Non-2xx", "Socket errors", "rolled back", "rejected acks")
+# How loadgen names calls that have missed their deadline.
+MISSES = ("timeout", "too_late", "late_reply")
 SCHEMES = {"redis": "redis", "nats": "nats", "rembus": "ws"}
 
 # Estimates of the time that a run takes in addition to its warm-up and measured part: starting, draining, stopping.
@@ -60,12 +63,16 @@ class Timing:
     warmup_s: float
     measured_s: float
 
+    def lengths_s(self, contest: Contest) -> tuple[float, float]:
+        """The warm-up and the measured part of a contest's runs."""
+        return max(self.warmup_s, contest.warmup_min_s), max(self.measured_s, contest.measured_min_s)
+
     def run_s(self, contest, side):
         """The estimated duration of a run."""
         overhead_s = PARKING_S if contest.parked else OVERHEAD_S.get(side.server, OVERHEAD_DEFAULT_S)
         if side.store:
             overhead_s = DURABLE_S
-        return self.warmup_s + self.measured_s + overhead_s
+        return sum(self.lengths_s(contest)) + overhead_s
 
     def contest_s(self, contest):
         """The estimated duration of a contest."""
@@ -157,7 +164,7 @@ class Turns:
         cpus = ["--cpus", str(LOAD_CPU)] if placement == PINNED else []
         # A backlog is measured from its first message on, until it is empty.
         is_backlog = contest.load[0] == "durable-pop" or (contest.load[0] == "jobs" and "--prefill" in contest.load)
-        warmup_s, measured_s = (0, BACKLOG_MAX_S) if is_backlog else (self.timing.warmup_s, self.timing.measured_s)
+        warmup_s, measured_s = (0, BACKLOG_MAX_S) if is_backlog else self.timing.lengths_s(contest)
         times = ["--warmup", f"{warmup_s:g}s", "--duration", f"{measured_s:g}s"]
         return ["loadgen", *contest.load, *side.load, *times, *cpus]
 
@@ -241,6 +248,9 @@ def measurement(report, path):
     """The figures of a loadgen report that the comparison uses. Latencies are in microseconds."""
     server = report["server"] or {}
     kinds = ("lost", "duplicated", "reordered", "corrupted", "errors")
+    has_deadline = report["plan"].get("deadline_s") is not None
+    if has_deadline:
+        report = report | {"errors": sum(n for kind, n in report["errors_by_kind"].items() if kind not in MISSES)}
     return {
         "rate_per_s": report["rate_per_s"],
         "paced_per_s": report["plan"]["rate_per_s"],
@@ -251,7 +261,15 @@ def measurement(report, path):
         "peak_bytes": server.get("peak_rss_bytes"),
         "faults": {kind: report[kind] for kind in kinds if report.get(kind)},
         "report": str(path),
-    }
+    } | (in_time(report) if has_deadline else {})
+
+
+def in_time(report: dict[str, Any]) -> dict[str, float]:
+    """The share of the possible replies that did not come in time. Those are the load or the workers' capacity,
+    whichever is less. Random arrivals make the load differ from the nominal rate."""
+    offered_per_s = report["due"] / report["duration_s"]
+    possible_per_s = min(offered_per_s, report["plan"]["pairs"] / report["plan"]["work_s"])
+    return {"offered_per_s": offered_per_s, "missed_share": max(0, 1 - report["rate_per_s"] / possible_per_s)}
 
 
 def with_store_us(report):

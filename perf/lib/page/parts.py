@@ -9,12 +9,12 @@ FREE = COMPARE + " --placements free --peers="
 
 # Two equal sides come out level in 15 of 16 runs of five rounds, but only in 3 of 4 runs of three.
 ROUNDS, SECONDS = 5, 2.0
-# The most rounds of parts that are slow, or whose sides are far apart. This keeps a run within an hour.
+# The most rounds of parts that are slow, or whose sides are far apart. This keeps a run to about an hour.
 FEW_ROUNDS = 3
 
 FAST_PATHS = "fast-paths"
 # The sections that can be measured and written without the others, with their parts.
-SECTION_PARTS = {FAST_PATHS: [FAST_PATHS], "workers": ["workers", "worker-clients"], "direct": ["direct"]}
+SECTION_PARTS = {FAST_PATHS: [FAST_PATHS], "workers": ["workers", "worker-clients"], "direct": ["direct"], "overload": ["overload"]}
 
 PARTS = {
     "open-loop": PINNED + " --seconds {tail_seconds} --peers nats --only verbs-open",
@@ -22,6 +22,8 @@ PARTS = {
     " --only verbs-1,verbs-8,verbs-64,request-reply-8,request-reply-64,push,batches,parked",
     FAST_PATHS: PINNED + " --rust-calls {rust_calls} --seconds {longer_seconds} --peers nats,redis"
     " --only python-1,python-64,rust-1,rust-64,verbs-spinning,pipelines,rembus-flood,rembus-flood-10",
+    "overload": COMPARE + " --rounds {few_rounds} --placements pinned --seconds {seconds} --peers nats"
+    " --only overload-25,overload-50,overload-60,overload-100",
     "shards": FREE + " --rounds {rounds} --seconds {seconds} --only two-shards-own-queues,two-shards-random-queues",
     "sizing": "sizing --broker {broker} --loadgen {loadgen} --rounds {few_rounds} --seconds {seconds} --allow-misses",
     "rembus": COMPARE + " --rounds {few_rounds} --placements pinned --seconds {seconds} --peers rembus"

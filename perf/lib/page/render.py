@@ -7,11 +7,11 @@ from . import readme, sizing
 from .chart import bar_chart
 from .parts import FAST_PATHS, SECTION_PARTS
 from .results import Results
-from .sections import SECTIONS, Chart, direct_writes, fast_paths, workers
+from .sections import SECTIONS, Chart, direct_writes, fast_paths, overload, workers
 
 PAGE = "docs/performance.md"
 NOTICE = "<!-- perf/report writes this page. Its text is in perf/lib/page/sections.py. -->"
-STANDALONE = {FAST_PATHS: fast_paths, "workers": workers, "direct": direct_writes}
+STANDALONE = {FAST_PATHS: fast_paths, "workers": workers, "direct": direct_writes, "overload": overload}
 
 
 def unindented(block: str) -> str:

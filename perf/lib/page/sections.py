@@ -8,6 +8,7 @@ from typing import Any
 from ..cluster import record
 from ..cluster.row import TIMES, Measured
 from ..cluster.tables.mesh import MESSAGE_BYTES, MOVED_MESSAGES
+from ..contests import OFFERED_PER_S, WORKER_PER_S
 from ..numbers import Ratio
 from .chart import Panel
 from .figures import Figure, Unit, factor, megabytes, micros, millis, number, seconds, size, table, times
@@ -141,6 +142,24 @@ def beside_redis(results: Results) -> Blocks:
     """
     loads = {"8 pairs": "request-reply-8", "64 pairs": "request-reply-64"}
     yield table(["full load", *COLUMNS], side_rows(results, loads, REDIS))
+
+
+def overload(results: Results) -> Blocks:
+    yield f"""
+    ## Calls under overload
+
+    {origin(results, "--section overload")}
+
+    One worker can do {WORKER_PER_S} calls a second, and each call has a deadline of 1 s. Calls arrive at random, in an open loop, so the
+    load differs a little from the nominal one. The table has the replies a second that came in time. NATS {version(results, "overload", "nats")} has no
+    deadlines, so its worker also gets the calls that nobody waits for. [Benchmarks](../perf/README.md#overload) has the method.
+    """
+
+    def row(per_s: int) -> list[str]:
+        offered = results.contest(f"overload-{per_s}", "queen", "offered_per_s").text(number)
+        return [str(per_s), offered, *(cell(results, f"overload-{per_s}", side, RATE) for side in NATS.values())]
+
+    yield table(["calls a second", "offered", *(f"in time, {name}" for name in NATS)], map(row, OFFERED_PER_S))
 
 
 def fast_paths(results: Results) -> Blocks:
@@ -448,6 +467,7 @@ SECTIONS = (
     introduction,
     beside_nats,
     beside_redis,
+    overload,
     fast_paths,
     neighbours,
     ephemeral,

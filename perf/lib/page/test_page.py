@@ -38,7 +38,7 @@ def compared(part):
         if contest.name in option(part, "only"):
             sides = contest.among(missing, option(part, "placements")).sides
             rounds = [
-                {side.name: dict.fromkeys([*METRICS, "rate_per_s"], value * nth) for nth, side in enumerate(sides, 1)}
+                {side.name: dict.fromkeys([*METRICS, "rate_per_s", "offered_per_s"], value * nth) for nth, side in enumerate(sides, 1)}
                 for value in (110, 90, 100)
             ]
             contests.append({"name": contest.name, "rounds": rounds})
@@ -177,6 +177,9 @@ class Page(unittest.TestCase):
             found = sample()
             found.parts["neighbours"]["has_real_time"] = has_real_time
             self.assertIn(f"probes ran {word} real-time", render.files(found, README)["docs/images/neighbours.svg"])
+
+    def test_it_shows_the_replies_in_time_for_each_load(self):
+        self.assertIn("| 60 | 100 ±10% | 100 ±10% | 200 ±10% |\n| 100 |", render.files(sample(), README)[PAGE])
 
     def test_it_shows_workers_and_direct_writes(self):
         page = render.files(sample(), README)[PAGE]
