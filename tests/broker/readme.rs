@@ -50,6 +50,15 @@ fn without_epoch(text: &str) -> String {
     }
 }
 
+/// The time that is left of a deadline changes too.
+fn comparable(text: &str) -> String {
+    let text = without_epoch(text);
+    match text.split_once(r#""deadlineMs":"#) {
+        Some((before, after)) => format!(r#"{before}"deadlineMs":{}"#, after.trim_start_matches(char::is_numeric)),
+        None => text,
+    }
+}
+
 #[test]
 fn the_curl_commands_print_what_the_readme_shows() {
     let broker = Broker::start(&[]);
@@ -63,7 +72,7 @@ fn the_curl_commands_print_what_the_readme_shows() {
         running.push_front(connection);
         for line in shown {
             let printed = running.pop_front().expect("a command that prints this line").response();
-            assert_eq!(without_epoch(printed.text()), without_epoch(line), "curl {command}");
+            assert_eq!(comparable(printed.text()), comparable(line), "curl {command}");
         }
     }
     assert!(running.is_empty(), "the output of a command is not shown");

@@ -21,6 +21,8 @@ ROUTE = b"ephemeral/exchange"
 REPLIES_BYTES_MAX = 1 << 20
 # Once the handlers of a batch have kept the loop busy for this long, their replies go before the next handler.
 HOLD_MAX_S = 0.005
+# Of calls with a deadline, a pop takes only as many as can start within this time.
+START_MAX_S = 0.02
 HANDLER_FAILED, REPLY_REFUSED = {"error": {"code": "handler_failed"}}, {"error": {"code": "reply_refused"}}
 
 
@@ -36,6 +38,7 @@ class Server:
         self._handlers: dict[int, asyncio.Task[None]] = {}
         # Requests wait better in their queue, where other workers can take them and the broker sees an overload.
         self._unstarted = 0
+        self._last_batch, self._batch_max = 0, concurrency
         self._replies: list[bytes] = []
         self._sender: asyncio.Task[None] | None = None
         self._hold_until = 0.0
@@ -70,7 +73,8 @@ class Server:
             self._is_popping = True
             if self._replies:
                 self._send_soon()
-            body = b'{"pushes":[%b],"pop":{%b,"batch":%d}}' % (b",".join(replies), self._pop_members, room)
+            batch = min(room, self._batch_max)
+            body = b'{"pushes":[%b],"pop":{%b,"batch":%d}}' % (b",".join(replies), self._pop_members, batch)
             try:
                 refusal = await self._brokers.request(
                     ROUTE, body, self._on_response, is_repeatable=False, wait_s=POP_WAIT_S, stop=stop
@@ -104,7 +108,7 @@ class Server:
         if exchanged.messages:
             now = monotonic()
             self._is_popping, self._hold_until = False, now + HOLD_MAX_S
-            self._unstarted += len(exchanged.messages)
+            self._unstarted = self._last_batch = len(exchanged.messages)
             for job in exchanged.messages:
                 # `create_task` and a generated name cost a lone call several percent.
                 task = asyncio.Task(self._handle(job, now), loop=self._loop, name="handler", context=self._context.copy())
@@ -116,6 +120,8 @@ class Server:
             if self._gate.locked() or (self._replies and monotonic() > self._hold_until):
                 await self._send_overdue()
             self._unstarted -= 1
+            if not self._unstarted:
+                self._fit_batch(0 if job.deadline_ms is None else monotonic() - arrived)
             self._progress.set()
             if job.deadline_ms is None or monotonic() < arrived + job.deadline_ms / 1000:
                 RUNNING.set((job, arrived))
@@ -135,6 +141,13 @@ class Server:
             self._progress.set()
         if self._is_popping:
             self._send_soon()
+
+    def _fit_batch(self, start_s: float) -> None:
+        """Takes the time until the last handler of a batch has started."""
+        if start_s > START_MAX_S:
+            self._batch_max = max(1, int(self._last_batch * START_MAX_S / start_s))
+        else:
+            self._batch_max = min(max(self._batch_max, 2 * self._last_batch), self._concurrency)
 
     def _reply(self, inbox: str | None, message: object) -> None:
         if inbox is None:

@@ -34,6 +34,9 @@ use crate::{
 /// How long handlers that never suspend run before their replies are sent.
 const SLICE: Duration = Duration::from_millis(5);
 
+/// Of calls with a deadline, a pop takes only as many as can start within this time.
+const START_MAX: Duration = Duration::from_millis(20);
+
 const REPLY_REFUSED: &str = "reply_refused";
 
 /// A call, as a handler of [`serve_calls`](Client::serve_calls) gets it.
@@ -119,6 +122,7 @@ impl Client {
     {
         let (options, handler, unstarted) = (queue.into(), &handler, &AtomicUsize::new(0));
         let concurrency = check_concurrency(options.concurrency.unwrap_or(64))?;
+        let batch_max = &AtomicUsize::new(concurrency);
         let (mut running, mut replies) = (FuturesUnordered::new(), VecDeque::new());
         // Replies go with the next pop. While that waits, they take a second connection.
         let (mut popping, mut pushing) = (pin!(Fuse::terminated()), pin!(Fuse::terminated()));
@@ -134,7 +138,8 @@ impl Client {
             let is_behind = must_yield && unstarted.load(Relaxed) > 0;
             if popping.is_terminated() && !is_behind && result.is_ok() && !self.is_stopping() {
                 let count = if pause.is_zero() { batch_length(&replies) } else { 0 };
-                let free = concurrency.saturating_sub(running.len() + replies.len() - count);
+                let free =
+                    concurrency.saturating_sub(running.len() + replies.len() - count).min(batch_max.load(Relaxed));
                 if free > 0 {
                     popping_at = self.brokers.current();
                     popping.set(self.exchange(replies.drain(..count).collect(), Some((options, free)), pause).fuse());
@@ -157,13 +162,15 @@ impl Client {
                         Ok(jobs) => {
                             (failures, pause) = (0, Duration::ZERO);
                             unstarted.fetch_add(jobs.len(), Relaxed);
-                            let now = Instant::now();
+                            let (now, batch) = (Instant::now(), jobs.len());
                             for Job { payload, reply_to, deadline_ms, headers } in jobs {
                                 let deadline = deadline_ms.map(|left_ms| now + Duration::from_millis(left_ms));
                                 let request = serde_json::from_str(payload.get());
                                 let request = request.map(|payload| Request { payload, headers, deadline });
                                 running.push(async move {
-                                    unstarted.fetch_sub(1, Relaxed);
+                                    if unstarted.fetch_sub(1, Relaxed) == 1 {
+                                        fit_batch(batch_max, batch, deadline.map(|_| now.elapsed()));
+                                    }
                                     answer(options.queue, handler, request, reply_to).await
                                 });
                             }
@@ -195,6 +202,14 @@ impl Client {
         let (body, wait) = (exchange_body(&replies, pop), if pop.is_some() { POP_WAIT } else { Duration::ZERO });
         let request = brokers::Request { route: "ephemeral/exchange", body: &body, retry, wait, timeout: None };
         (replies, self.brokers.send(request).await)
+    }
+}
+
+/// Takes the time until the last handler of a batch has started, if its call has a deadline.
+fn fit_batch(batch_max: &AtomicUsize, batch: usize, start: Option<Duration>) {
+    match start.filter(|&start| start > START_MAX) {
+        Some(start) => batch_max.store(((batch as f64 * START_MAX.div_duration_f64(start)) as usize).max(1), Relaxed),
+        None => drop(batch_max.fetch_max(2 * batch, Relaxed)),
     }
 }
 

@@ -65,3 +65,18 @@ async def test_a_call_fails_fast_only_without_a_worker(broker):
         async with running(client.serve("q", echo)):
             await eventually_async("the worker's pop", broker.parked)
             assert await client.call("q", 1, fail_fast=True) == 1
+
+
+async def test_a_worker_whose_handler_blocks_leaves_waiting_calls_in_their_queue(broker):
+    depths = []
+
+    def handler(_):
+        depths.append(broker.row("q")["depth"])
+        time.sleep(0.03)
+
+    async with patient(broker.url, deadline=LONG_S) as client:
+        calls = asyncio.gather(*(client.call("q", 1) for _ in range(16)))
+        await eventually_async("all calls", lambda: (broker.row("q") or {}).get("depth") == 16)
+        async with running(client.serve("q", handler, concurrency=8)):
+            await calls
+    assert depths[:8] == [8] * 8 and all(depth >= 6 - taken for taken, depth in enumerate(depths[8:]))

@@ -208,7 +208,10 @@ mod tests {
     #[test]
     fn truncated_and_overlong_bytes_are_rejected() {
         let bytes = encode(&snapshot(), 1000).concat();
-        for end in 0..bytes.len() {
+        // Without the terms, they are what an older node sends.
+        let older_end = bytes.len() - terms_bytes(&snapshot());
+        assert!(decode(vec![bytes[..older_end].to_vec()]).is_ok());
+        for end in (0..bytes.len()).filter(|&end| end != older_end) {
             assert_eq!(decode(vec![bytes[..end].to_vec()]), Err(SnapshotError::Bytes), "{end}");
         }
         assert_eq!(decode(vec![bytes.clone(), b"x".to_vec()]), Err(SnapshotError::Bytes));

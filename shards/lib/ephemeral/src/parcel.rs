@@ -374,7 +374,10 @@ mod tests {
             [(9, b"", None), (7, b"ask", Some("_inbox.mine")), ((1 << 50) + 2, b"x", None)];
         assert_eq!(seen, expected);
         assert_eq!((parcel.tenant(), parcel.queue(), parcel.partition()), (TenantId([3; 16]), "q", "p"));
-        assert_eq!((parcel.payload_bytes(), parcel.message_bytes()), (4, 4 + 2 + 11 + 3 * MESSAGE_BYTES));
+        assert_eq!(
+            (parcel.payload_bytes(), parcel.message_bytes()),
+            (4, 4 + 2 + 11 + CallTerms::BYTES as u64 + 3 * MESSAGE_BYTES)
+        );
     }
 
     #[test]

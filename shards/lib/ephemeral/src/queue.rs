@@ -31,9 +31,8 @@ pub(crate) struct Queue {
     pub(crate) tenant: u32,
     pub(crate) contents: Option<Box<Contents>>,
     pub(crate) declared: Option<Box<Declared>>,
-    drops: Option<Box<Drops>>,
+    pub(crate) history: Option<Box<History>>,
     pub(crate) meter: Option<Box<Meter>>,
-    pub(crate) workers: Option<Box<Workers>>,
     pub(crate) groups: Box<[Option<Group>]>,
     pub(crate) group_count: u16,
     /// Parked pops.
@@ -45,6 +44,13 @@ pub(crate) struct Queue {
     pub(crate) idle: Links,
     /// Its links in the list of its tenant's idle queues.
     pub(crate) idle_of_tenant: Links,
+}
+
+/// What only a queue has that has dropped a message or had a call.
+#[derive(Default)]
+pub(crate) struct History {
+    drops: Drops,
+    pub(crate) workers: Option<Workers>,
 }
 
 /// What only a declared queue has.
@@ -143,9 +149,8 @@ impl Queue {
             tenant,
             contents: None,
             declared: None,
-            drops: None,
+            history: None,
             meter: None,
-            workers: None,
             groups: Box::default(),
             group_count: 0,
             parked: 0,
@@ -171,15 +176,25 @@ impl Queue {
     }
 
     pub(crate) fn drops(&self) -> Drops {
-        self.drops.as_deref().copied().unwrap_or_default()
+        self.history.as_ref().map(|history| history.drops).unwrap_or_default()
     }
 
     pub(crate) fn drops_mut(&mut self) -> &mut Drops {
-        self.drops.get_or_insert_default()
+        &mut self.history.get_or_insert_default().drops
     }
 
     pub(crate) fn reset_drops(&mut self) {
-        self.drops = None;
+        self.history.iter_mut().for_each(|history| history.drops = Drops::default());
+        self.history.take_if(|history| history.workers.is_none());
+    }
+
+    /// `None` until it has had a call.
+    pub(crate) fn workers(&self) -> Option<&Workers> {
+        self.history.as_ref()?.workers.as_ref()
+    }
+
+    pub(crate) fn workers_mut(&mut self) -> &mut Workers {
+        self.history.get_or_insert_default().workers.get_or_insert_default()
     }
 
     #[inline]

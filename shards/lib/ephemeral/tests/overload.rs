@@ -14,6 +14,7 @@ const CAPACITY_PER_S: u64 = 50;
 struct Worker {
     batch: VecDeque<u64>,
     free_ms: u64,
+    has_learnt: bool,
 }
 
 struct Taken<'a>(&'a mut VecDeque<u64>, u64);
@@ -54,7 +55,10 @@ fn run(arrivals_ms: &[u64], workers: u64, batch: u32) -> (Vec<u64>, usize) {
         for worker in workers.iter_mut().filter(|worker| worker.free_ms <= now_ms) {
             worker.batch.retain(|&end_ms| end_ms > now_ms);
             if worker.batch.is_empty() {
+                // As in our clients, the first large batch teaches a worker to take only what it can start soon.
+                let pop = Pop { batch: if worker.has_learnt { batch.min(2) } else { batch }, ..pop };
                 engine.pop(now_ms, &pop, WaiterId(0), &mut Taken(&mut worker.batch, now_ms)).expect("room");
+                worker.has_learnt |= worker.batch.len() > 2;
             }
             if let Some(end_ms) = worker.batch.pop_front() {
                 worker.free_ms = now_ms + work_ms;

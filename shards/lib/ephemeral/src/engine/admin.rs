@@ -157,7 +157,7 @@ impl Engine {
         self.fail_undelivered_in(queue, NoReplyReason::Dropped);
         let record = &mut self.queues[queue];
         let Some(contents) = record.contents.take() else { return 0 };
-        if record.workers.is_some() && !self.deadlines.is_empty() {
+        if record.workers().is_some() && !self.deadlines.is_empty() {
             let slots = contents.places().flat_map(|place| contents.partition(place).ring.iter());
             for slot in slots.filter(|slot| slot.is_call()) {
                 self.deadlines.remove(contents.chunks.terms(slot.span), slot.sequence, &mut self.state_timers);

@@ -82,7 +82,7 @@ impl Engine {
 
     /// The same for one queue.
     pub(super) fn fail_undelivered_in(&mut self, queue: u32, reason: NoReplyReason) {
-        let Some(record) = self.queues.get(queue).filter(|record| record.workers.is_some()) else { return };
+        let Some(record) = self.queues.get(queue).filter(|record| record.workers().is_some()) else { return };
         let Some(contents) = record.contents.as_deref() else { return };
         for partition in contents.places().map(|place| contents.partition(place)) {
             for slot in partition.ring.iter().filter(|slot| slot.is_call() && partition.is_undelivered(slot)) {

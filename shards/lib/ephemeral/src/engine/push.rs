@@ -243,7 +243,7 @@ impl Engine {
         self.count_in(queue, place, messages, bytes);
         self.memory += bytes + name_bytes + messages * MESSAGE_BYTES;
         if let Some((_, terms)) = request {
-            self.queues[queue].workers.get_or_insert_default();
+            self.queues[queue].workers_mut();
             if terms.has_deadline {
                 self.add_deadline(queue, place, first, terms.id, pushed_at.end_of(terms));
             }

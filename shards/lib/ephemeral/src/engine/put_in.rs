@@ -134,7 +134,7 @@ impl Engine {
 
     /// Watches the deadlines among the first messages of a partition, which are a snapshot's, and drops those that have passed.
     fn adopt_calls(&mut self, queue: u32, place: u32, messages: usize, snapshot: &PartitionSnapshot) {
-        self.queues[queue].workers.get_or_insert_default();
+        self.queues[queue].workers_mut();
         for at in 0..messages {
             let contents = self.queues[queue].contents();
             let Slot { sequence, pushed_at, span, .. } = contents.partition(place).ring[at];

@@ -47,11 +47,11 @@ struct Overload {
 
 impl Queue {
     fn overload(&self) -> Option<Overload> {
-        self.workers.as_ref()?.overload
+        self.workers()?.overload
     }
 
     fn set_overload(&mut self, overload: Option<Overload>) {
-        self.workers.get_or_insert_default().overload = overload;
+        self.workers_mut().overload = overload;
     }
 }
 
@@ -64,7 +64,7 @@ impl Engine {
     /// False if a queue surely has no worker. A busy one has no waiting pop.
     pub(super) fn may_have_worker(&self, queue: Option<u32>) -> bool {
         let has_worker = |record: &Queue| {
-            let own_ms = record.workers.as_ref().map_or(0, |workers| workers.busy_until_ms);
+            let own_ms = record.workers().map_or(0, |workers| workers.busy_until_ms);
             record.parked > 0
                 || record.groups.iter().flatten().any(|group| self.now_ms < group.last_pop_ms + POP_COUNTS_MS)
                 || self.now_ms < record.part().map_or(own_ms, |part| part.busy_until_ms().max(own_ms))
@@ -76,7 +76,8 @@ impl Engine {
     #[inline]
     pub(super) fn note_workers(&mut self, queue: u32) {
         let record = &mut self.queues[queue];
-        let (Some(workers), Some(contents)) = (&mut record.workers, &record.contents) else { return };
+        let workers = record.history.as_mut().and_then(|history| history.workers.as_mut());
+        let (Some(workers), Some(contents)) = (workers, &record.contents) else { return };
         workers.delivered_ms = Some(self.now_ms);
         let ends = self.entries.iter().filter_map(|entry| {
             let terms = contents.chunks.terms(entry.span)?;
@@ -98,7 +99,7 @@ impl Engine {
         if 8 * waited_ms < WAIT_EIGHTHS[0] * wait_ms {
             return;
         }
-        let delivered_ms = record.workers.as_ref().and_then(|workers| workers.delivered_ms);
+        let delivered_ms = record.workers().and_then(|workers| workers.delivered_ms);
         let overload = delivered_ms
             .filter(|&at_ms| at_ms + waited_ms.max(record.overload().map_or(0, |it| it.missed_ms)) > now_ms);
         record.set_overload(overload.map(|_| {

@@ -291,7 +291,10 @@ fn a_request_keeps_the_inbox_of_its_reply() {
     assert_eq!(parcel.messages().next().expect("one").reply_to, Some("_inbox.mine"));
     to.put_in(&parcel);
     let held = to.engine.memory_bytes();
-    assert_eq!(held, QUEUE_BYTES + crate::PARTITION_BYTES + MESSAGE_BYTES + 3 + 2 + 11);
+    assert_eq!(
+        held,
+        QUEUE_BYTES + crate::PARTITION_BYTES + MESSAGE_BYTES + 3 + 2 + 11 + queen_ids::CallTerms::BYTES as u64
+    );
     assert_eq!(held, parcel.memory_bytes());
 }
 
