@@ -26,6 +26,8 @@ class WorkerError(Error):
     """A worker's own error. A handler of `serve` raises it, and its caller gets it with the `code` `worker_error`."""
 
     def __init__(self, worker_code: str, message: str = "") -> None:
+        if not (worker_code and isinstance(worker_code, str) and isinstance(message, str)):
+            raise ValueError("a WorkerError takes two strings: a code that is not empty, and a message")
         super().__init__("worker_error", message, 422)
         self.worker_code, self.args = worker_code, (worker_code, message)
 

@@ -467,6 +467,8 @@ def test_each_version_finishes_the_jobs_and_shared_records_of_the_other_in_one_c
 @releases("LAST_RELEASE")
 def test_direct_writes_are_read_continued_and_reaped_by_the_other_version(older, direct_site, is_upgrade):  # noqa: F811
     first, second = [older, None][:: 1 if is_upgrade else -1]
+    # A new store gets all features of the broker that makes it.
+    assert direct_site.start(program=older, **QUICK_ORPHANS).stop() == 0
     writer = Writer(direct_site, direct_site.start(program=first, **QUICK_ORPHANS))
     writer.write_direct()
     assert writer.node.stop() == 0

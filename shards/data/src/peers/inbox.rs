@@ -64,6 +64,7 @@ impl Peers {
         let opened = self.engine.borrow_mut().open_inbox(now_ms, tenant, reply_to, wait_ms, waiter);
         let inbox = opened.map_err(|error| {
             self.outlet.waiters().borrow_mut().remove(waiter);
+            self.outlet.calls().refused(&self.new_call(request));
             ApiError::new(Code::InboxInUse, format!("Inbox {:?}: {error}", reply_to.unwrap_or_default()))
         })?;
         if has_deadline {

@@ -27,6 +27,11 @@ impl Sink for Taken<'_> {
 
 /// Runs calls that arrive at these times. Returns when those arrived that were answered in time, and the number of refusals.
 fn run(arrivals_ms: &[u64], workers: u64, batch: u32) -> (Vec<u64>, usize) {
+    run_beside(arrivals_ms, workers, batch, false)
+}
+
+/// The same, perhaps beside a partition without a worker that gets two calls a second.
+fn run_beside(arrivals_ms: &[u64], workers: u64, batch: u32, has_neighbour: bool) -> (Vec<u64>, usize) {
     let mut engine = Engine::new(EngineConfig {
         boot_epoch: 1,
         queue_max_bytes: 1 << 24,
@@ -41,13 +46,25 @@ fn run(arrivals_ms: &[u64], workers: u64, batch: u32) -> (Vec<u64>, usize) {
         max_groups_per_queue: 10,
     });
     let (tenant, work_ms) = (TenantId::DEFAULT, workers * 1000 / CAPACITY_PER_S);
-    let pop =
-        Pop { tenant, queue: "q", partition: None, group: None, batch, bytes_max: None, auto_ack: true, wait_ms: 0 };
+    let pop = Pop {
+        tenant,
+        queue: "q",
+        partition: has_neighbour.then_some("Default"),
+        group: None,
+        batch,
+        bytes_max: None,
+        auto_ack: true,
+        wait_ms: 0,
+    };
     let mut workers = Vec::from_iter((0..workers).map(|_| Worker::default()));
     let (mut calls, mut in_time) = (arrivals_ms.iter().zip(0..).peekable(), Vec::new());
     for now_ms in 0..arrivals_ms[arrivals_ms.len() - 1] + DEADLINE_MS {
         let nobody = &mut Taken(&mut VecDeque::new(), 0);
         engine.advance(now_ms, usize::MAX, nobody);
+        if has_neighbour && now_ms % 500 == 0 {
+            let terms = CallTerms { id: !now_ms, wait_ms: DEADLINE_MS as u32, has_deadline: true, fails_fast: false };
+            engine.push_request(now_ms, tenant, "q", "other", b"1", ("_inbox.a", terms), nobody).expect("room");
+        }
         while let Some((_, id)) = calls.next_if(|(at_ms, _)| **at_ms <= now_ms) {
             let terms = CallTerms { id, wait_ms: DEADLINE_MS as u32, has_deadline: true, fails_fast: false };
             engine.push_request(now_ms, tenant, "q", "Default", b"1", ("_inbox.a", terms), nobody).expect("room");
@@ -92,8 +109,8 @@ fn nine_in_ten_calls_after_a_burst_are_answered_in_time() {
 #[test]
 fn at_any_load_nine_tenths_of_it_or_of_the_capacity_are_answered_in_time() {
     const SECONDS: u64 = 60;
-    for (workers, batch) in [(1, 1), (1, 64), (25, 1)] {
-        for per_s in [25, 45, 50, 55, 60, 100, 500] {
+    for (workers, batch) in [(1, 1), (1, 64), (10, 1), (25, 1)] {
+        for per_s in [25, 45, 50, 52, 55, 60, 100, 500] {
             for arrivals in [evenly, at_random] {
                 let answered = run(&arrivals(per_s, SECONDS), workers, batch).0.len() as u64;
                 let wanted = per_s.min(CAPACITY_PER_S) * SECONDS * 9 / 10;
@@ -112,6 +129,14 @@ fn nothing_is_refused_below_the_capacity_or_in_a_burst_that_can_be_cleared() {
         let (in_time, refused) = run(&arrivals, 1, 1);
         assert_eq!((in_time.len(), refused), (arrivals.len(), 0));
     }
+}
+
+#[test]
+fn a_partition_without_a_worker_costs_its_neighbour_no_call() {
+    let bursts = Vec::from_iter((0..600).map(|number| 1 + number / 30 * 1000));
+    let (in_time, refused) = run_beside(&bursts, 1, 1, true);
+    assert_eq!((in_time.len(), refused), (bursts.len(), 0));
+    assert!(run_beside(&evenly(100, 20), 1, 1, true).0.len() >= 900);
 }
 
 #[test]

@@ -214,8 +214,11 @@ fn reads_end_within_seconds_when_the_store_is_frozen_or_keeps_refusing() {
 
     let (url, seen) = server(|_, _, to| send(to, 503, &error("SlowDown")));
     let limits = Limits { retry: Duration::from_millis(100), pause: Duration::from_millis(200), ..PATIENT };
-    assert!(reason(with_keys(&url, limits).get("o", 0..9)).contains("503 SlowDown"));
-    assert!(seen.lock().unwrap().len() <= 2, "the time for retries is over after the first pause");
+    let refusing = with_keys(&url, limits);
+    assert!(reason(refusing.get("o", 0..9)).contains("503 SlowDown"));
+    // A refusal that comes after that time is hedged instead.
+    let tries = seen.lock().unwrap().len() as u64 - refusing.hedged_requests();
+    assert!(tries <= 2, "the time for retries is over after the first pause");
 
     let upload = reason(upload);
     assert!(upload.ends_with("has not answered for 1s"), "{upload}");

@@ -21,6 +21,7 @@ mod inboxes;
 mod messages;
 mod meters;
 mod notices;
+mod overload;
 mod parts;
 mod pop;
 mod push;

@@ -88,7 +88,7 @@ impl Engine {
         let queue = found.unwrap_or_else(|| self.create_queue(request.tenant, request.queue));
         let group = group.unwrap_or_else(|| self.create_group(queue, group_name));
         self.queues[queue].group_mut(group).last_pop_ms = now_ms;
-        self.refuse_late_calls(queue, group, request.partition);
+        self.refuse_late_calls(queue, group, request);
         Ok((queue, group))
     }
 
@@ -131,6 +131,7 @@ impl Engine {
     ) -> Option<Claim> {
         self.entries.clear();
         let contents = self.queues[queue].contents.as_mut()?;
+        let names_partition = matches!(scope, Scope::One(_));
         let scope = match (scope, contents.only()) {
             (Scope::Any, Some(place)) => Scope::One(place),
             (scope, _) => scope,
@@ -166,7 +167,7 @@ impl Engine {
         }
         self.totals.popped += self.entries.len() as u64;
         self.meter_delivery(queue);
-        self.note_workers(queue);
+        self.note_workers(queue, group, names_partition);
         Some(Claim(claim))
     }
 

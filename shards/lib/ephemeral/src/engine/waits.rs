@@ -60,6 +60,7 @@ impl Engine {
                 return None;
             }
         }
-        (waits.len() < WAITS_MAX || waits[0].ended_us + age_us < self.now_us).then_some(0)
+        let is_whole = waits.len() < WAITS_MAX || waits[0].ended_us + age_us < self.now_us;
+        (is_whole && !self.is_new_owner(age_us / 1000)).then_some(0)
     }
 }
