@@ -35,7 +35,7 @@ const HTTP: &[&[&str]] = &[
     &["call", "handler"],
     // The handlers.
     &["access", "auth_check", "durable", "ephemeral", "features", "members", "observe", "page", "switches", "system"],
-    &["dispatch", "links", "overflow"],
+    &["dispatch", "last_calls", "links", "overflow"],
     &["connection"],
     &["listener"],
 ];

@@ -132,7 +132,11 @@ async fn a_slow_or_failing_handler_harms_no_other_request() {
         result = client.serve(Serve::new("echo").concurrency(8), handler) => panic!("{result:?}"),
         () = assert_echoes(&client, 100) => {}
     }
-    assert!(bad.iter().all(|call| !call.is_finished()));
+    assert!(!bad[0].is_finished());
+    // An older broker takes no error from a worker, and leaves the others open too.
+    for call in bad.into_iter().filter(tokio::task::JoinHandle::is_finished) {
+        assert_eq!(code(joined(call).await), "no_reply");
+    }
 }
 
 #[tokio::test]

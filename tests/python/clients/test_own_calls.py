@@ -127,9 +127,9 @@ async def test_a_failing_handler_or_a_bad_reply_harms_no_other_call(broker, capl
         async with running(client.serve("q", handle)):
             assert await asyncio.gather(*calls[::2]) == [0, 1, 2, 3, 4, 5]
             await eventually_async("the refused reply", lambda: "payload_too_large" in caplog.text)
-    assert {(await failure(call)).code for call in [*calls[1::2], client.call("q", 1), client.push("q", 1)]} == {
-        "closed"
-    }
+    # An older broker takes no error from a worker, and leaves these calls open.
+    assert {(await failure(call)).code for call in calls[1::2]} <= {"no_reply", "closed"}
+    assert {(await failure(call)).code for call in [client.call("q", 1), client.push("q", 1)]} == {"closed"}
     assert seen[:2] == [math.inf, "\ud800"]
     assert "the cause" in caplog.text
 

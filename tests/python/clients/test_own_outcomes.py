@@ -3,6 +3,7 @@
 import asyncio
 import time
 
+import pytest
 from conftest import eventually_async, eventually_awaited
 from own_client import LONG_S, echo, failure, patient, running, started
 from queen_client import WorkerError, current_call

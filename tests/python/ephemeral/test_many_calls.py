@@ -196,11 +196,12 @@ def test_replies_that_nobody_reads_stay_within_the_budget(start_broker):
 
 
 def test_a_stop_ends_every_call(start_broker):
-    broker = start_broker()
+    broker = start_broker(QUEEN_SHUTDOWN_GRACE_MS="1000")
     connection = Connection(broker).send([call(1), call(2)], pipelined=True)
     take(Caller(broker.url, None), 2)
     broker.stop()
-    assert codes(connection.lines()) == {1: "no_reply", 2: "no_reply"}
+    first, *lines = connection.lines()
+    assert (first, codes(lines)) == ({"stopping": True}, {1: "no_reply", 2: "no_reply"})
 
 
 def test_a_large_batch_and_its_replies_pass_between_brokers(request):

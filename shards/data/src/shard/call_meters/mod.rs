@@ -12,6 +12,7 @@ use std::{
 };
 
 use hashbrown::HashTable;
+use queen_cluster::DEFAULT_PARTITION;
 use queen_coop as coop;
 use queen_ephemeral::WaiterId;
 use queen_fabric::slice::slice;
@@ -24,12 +25,9 @@ use self::{
     slow::{SlowCall, SlowCalls},
     targets::Version,
 };
-use crate::{
-    peers::DEFAULT_PARTITION,
-    shard::{
-        error::{ApiError, Code},
-        node::Node,
-    },
+use crate::shard::{
+    error::{ApiError, Code},
+    node::Node,
 };
 
 /// After this time without a call, a meter makes room for another. It is longer than any call.

@@ -94,6 +94,9 @@ impl Sink for Outcomes {
     }
 }
 
+/// A message that a worker holds: its engine and queue, the group of the pop, its id, and its call.
+type Held = (usize, &'static str, Option<&'static str>, String, Option<usize>);
+
 /// The inboxes are in the first engine.
 pub struct Brokers {
     random: Random,
@@ -102,8 +105,7 @@ pub struct Brokers {
     /// Which engine has each partition of each queue.
     owners: [[usize; 3]; 2],
     notices: Vec<Notice>,
-    /// The messages that workers hold, with the group of their pop.
-    held: Vec<(usize, &'static str, Option<&'static str>, String, Option<usize>)>,
+    held: Vec<Held>,
     /// The calls that were said not to run.
     unserved: BTreeSet<usize>,
     pub counts: BTreeMap<&'static str, u64>,
