@@ -76,7 +76,8 @@ impl Executor {
             start_sender.send(()).expect("the spawner waits for this");
             let main = async move {
                 crate::name_task("main");
-                make_future().await
+                // It is large, and each copy on the way into its task would keep that much of the stack in memory.
+                Box::pin(make_future()).await
             };
             executor.run(Budgeted::new(main)).map_err(ExecutorError::Driver)
         };

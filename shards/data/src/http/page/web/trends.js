@@ -16,7 +16,7 @@ const TOPICS = [
   [
     "queue-latency",
     {
-      lines: [["Delivery p50", "teal"], ["Delivery p99", "green"], ["Reply p50", "blue"], ["Reply p99", "violet"]],
+      lines: [["Delivery p99", "green"], ["Reply p50", "blue"], ["Reply p99", "violet"]],
       format: format.duration,
       isLogarithmic: true,
     },
@@ -59,7 +59,7 @@ function between(before, now, seconds) {
   );
   return {
     "queue-rate": [now.pushed - before.pushed, sum(deliveries), sum(replies)].map((count) => count / seconds),
-    "queue-latency": [deliveries, replies].flatMap((buckets) => [0.5, 0.99].map((share) => percentile(buckets, now.boundsUs, share))),
+    "queue-latency": [percentile(deliveries, now.boundsUs, 0.99), ...[0.5, 0.99].map((share) => percentile(replies, now.boundsUs, share))],
     "queue-failures": [now.failedCalls - before.failedCalls, now.refused - before.refused].map((count) => count / seconds),
   };
 }
