@@ -83,7 +83,9 @@ def test_a_read_that_fails_after_the_time_for_retries_is_sent_again(site):
         if kind(request) != "read":
             return None
         fails_at_s.append(time.monotonic() + 1.05)
-        # The hedge in between fails too.
+        # The early hedge fails too. The late one is due just afterwards, so it may come before that if the first request was slow.
+        if len(fails_at_s) > 2:
+            return None
         time.sleep(max(0, left_s := fails_at_s[0] - time.monotonic()))
         return left_s > 0 and REFUSALS["500"]
 
