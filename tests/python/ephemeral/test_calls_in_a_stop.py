@@ -7,9 +7,9 @@ import time
 import uuid
 
 import pytest
+from call_batches import Connection, call
 from call_sites import API, LONG_MS, Calls, brokers, reason, wait_for_members
 from conftest import TIMEOUT_S, eventually
-from test_many_calls import Connection, call
 
 PATIENT = {"QUEEN_SHUTDOWN_GRACE_MS": str(LONG_MS)}
 

@@ -4,9 +4,9 @@ import http.client
 import json
 import socket
 import struct
-import urllib.parse
 
 import pytest
+from call_batches import Connection, call
 from conftest import TIMEOUT_S, eventually
 from mesh_nodes import PATIENT, nodes  # noqa: F401
 from rembus_fixtures import start  # noqa: F401
@@ -15,41 +15,6 @@ from users import USERS, Caller, Operator
 from perf.lib.harness.broker import mesh_settings
 
 API = "/api/v1/ephemeral"
-
-
-def call(number, queue="q", **members):
-    return {"id": number, "queue": queue, "payload": number, "timeout": 300_000} | members
-
-
-class Connection:
-    """Sends batches without waiting, and reads their responses with the standard library's parser."""
-
-    def __init__(self, broker):
-        url = urllib.parse.urlsplit(broker.url)
-        self.socket = socket.create_connection((url.hostname, url.port), TIMEOUT_S)
-
-    def encode(self, calls, key=None, version="1.1", **members):
-        body = json.dumps({"requests": calls, **members})
-        credential = f"authorization: Bearer {key}\r\n" if key else ""
-        return f"POST {API}/requests HTTP/{version}\r\nhost: localhost\r\n{credential}content-length: {len(body)}\r\n\r\n{body}".encode()
-
-    def send(self, calls, **members):
-        self.socket.sendall(self.encode(calls, **members))
-        return self
-
-    def makefile(self, mode):
-        # A larger buffer would swallow the next response.
-        return self.socket.makefile(mode, buffering=1)
-
-    def response(self):
-        response = http.client.HTTPResponse(self)
-        response.begin()
-        return response
-
-    def lines(self):
-        response = self.response()
-        assert response.status == 200, response.read()
-        return [json.loads(line) for line in response.read().splitlines()]
 
 
 def take(worker, count, queue="q"):
