@@ -56,6 +56,7 @@ KNOWN = (
     added("Clients since 2.0 know how often a message was delivered.", "GET /api/v1/pop", "deliveryAttempt"),
     added("Later versions of the broker have two more options.", "POST /api/v1/configure", "retentionSinkHold(MaxSeconds)?"),
     added("A queue's details have its options.", "GET /api/v1/resources/queues/", "options"),
+    added("Answers say which options are in effect.", "(POST /api/v1/configure|GET /api/v1/resources/queues/)", "ineffectiveOptions", "defaultOptions"),
     added("Long lists have a cursor.", "GET", "next", "more"),
     added("A group says whether it is queue mode.", "GET /api/v1/consumer-groups", "kind"),
     added("A rollback names the operation.", "POST /api/v1/transaction", "failedIndex", "detail"),

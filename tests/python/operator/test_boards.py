@@ -195,7 +195,10 @@ def test_prometheus_answers_every_query_of_the_board_and_evaluates_every_rule(sc
         return {rule["name"]: rule for group in prometheus("rules")["groups"] for rule in group["rules"]}
 
     [down] = [query for query in QUERIES if query.startswith("up{")]
-    for query in {*QUERIES, *RECORDS} - {down}:
+    # Only a broker on PostgreSQL has this series.
+    [replicated] = [query for query in QUERIES if "queen_store_replicated" in query]
+    assert prometheus("query", query=filled(replicated))["result"] == []
+    for query in {*QUERIES, *RECORDS} - {down, replicated}:
         eventually(query, lambda query=query: has_a_number(query))
     # The certificate lasts for two days.
     eventually("an alert", lambda: rules()["QueenCertificateExpires"]["state"] == "firing")

@@ -226,6 +226,10 @@ impl Site {
     /// Many ephemeral queues, and the queue `wide` with many partitions.
     pub fn ephemeral_queues(&self) {
         self.once("ephemeral", || {
+            // The calls of `requests` may have left no room.
+            for number in 0..50 {
+                self.call("DELETE", &format!("/api/v1/ephemeral/queue/asked{number}"), &Value::Null);
+            }
             let push = |queue: String, partition: String| json!({ "queue": queue, "partition": partition, "messages": [{ "payload": 1 }] });
             let queues = (0..self.up_to(5_000)).map(|n| push(format!("{}{n}", noise(100)), "p".to_owned()));
             let partitions = (0..self.up_to(5_000)).map(|n| push("wide".to_owned(), format!("{}{n}", noise(100))));
