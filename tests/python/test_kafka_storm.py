@@ -131,7 +131,7 @@ def test_in_a_storm_every_record_is_processed_and_no_offset_goes_back(
     for producer in producers:
         producer.result()
     wire = wait_for_coordinator(cluster).wire
-    ends = dict.fromkeys(range(CLUSTER_WIDTH), len(numbers) // CLUSTER_WIDTH)
+    ends = {partition: len(numbers[partition::CLUSTER_WIDTH]) for partition in range(CLUSTER_WIDTH)}
     # On a busy machine the members fall behind, and may take any time as long as they commit.
     while (before := dict(monitor.check(wire))) != dict.fromkeys(GROUPS, ends):
         eventually(f"a commit after {before}", lambda: monitor.check(wire) != before)
@@ -163,7 +163,7 @@ def test_in_a_storm_with_the_consumer_protocol_no_partition_has_two_owners(clust
     for producer in producers:
         producer.result()
     wire = wait_for_coordinator(cluster).wire
-    ends = dict.fromkeys(range(CLUSTER_WIDTH), len(numbers) // CLUSTER_WIDTH)
+    ends = {partition: len(numbers[partition::CLUSTER_WIDTH]) for partition in range(CLUSTER_WIDTH)}
     # A member whose leave was lost in a fault keeps its partitions for its session.
     deadline = time.monotonic() + 45 + 2 * TIMEOUT_S
     while monitor.check(wire) != dict.fromkeys(GROUPS, ends):
