@@ -98,6 +98,10 @@ KNOWN = (
         "A dead letter that a transaction asks for is kept.", "GET /api/v1/dlq", r"\.(messages\.length|total)",
         lambda older, ours: older < ours, parts=True,
     ),
+    Known(
+        "A group starts at its first pop, also if its partition is made later.", r"GET /api/v1/pop.*consumerGroup=", "status",
+        lambda older, ours: older.startswith("204 ") and ours.startswith("200 "), parts=True,
+    ),
     Known("What a group has skipped counts as consumed.", "GET /api/v1/status/queues", r".*\.totalConsumed"),
     Known("The mode is that of the listed messages.", "GET /api/v1/messages", r"\.mode\..*"),
     Known(
