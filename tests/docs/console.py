@@ -40,7 +40,7 @@ LIMIT_S = 60
 OPEN = re.compile(r"unexpected EOF|unexpected end of file|delimited by end-of-file")
 FILE_NAME = re.compile(r"(?:#|//) (\w[\w.-]*\.(?:py|java))")
 
-FREE_KEYS = "connections|foreignWakes|memoryBytes|pid|port|requests|sleeps|stalls|uptimeSeconds"
+FREE_KEYS = "connections|deadlineMs|foreignWakes|memoryBytes|pid|port|requests|sleeps|stalls|uptimeSeconds"
 # What may differ, and what it has to look like all the same. The first that fits counts.
 VARIABLE = {
     # An id may be cut short.
