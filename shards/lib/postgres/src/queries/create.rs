@@ -19,7 +19,7 @@ use tokio_postgres::{Row, types::Type};
 
 use super::{
     load,
-    lookup::{group_by_name, partition_by_name, queue_by_id, queue_by_name},
+    lookup::{first_pop_us, group_by_name, partition_by_name, queue_by_id, queue_by_name},
     values::{self, Id, group_columns, id, partition_columns, partition_from, queue_columns, text},
 };
 use crate::connection::session::{QueryError, Session, Sql};
@@ -77,22 +77,21 @@ const PARTITIONS: Sql = Sql {
     types: &[Type::UUID_ARRAY, Type::TEXT_ARRAY],
 };
 const MAKE_GROUPS: Sql = Sql {
-    text: "WITH live AS MATERIALIZED (
+    text: concat!(
+        "WITH live AS MATERIALIZED (
             SELECT id FROM queen.queue WHERE id = ANY($1) ORDER BY id FOR KEY SHARE)
         INSERT INTO queen.queue_group (queue_id, group_name, mode, from_us, created_us, conflation)
         SELECT w.queue_id, w.group_name, w.mode,
-            CASE w.mode WHEN 'new' THEN least(w.from_us, now.us, (
-                    SELECT min(first_us) + 1 FROM queen.queue q JOIN queen.first_pop f
-                        ON f.tenant = q.tenant AND f.group_name = w.group_name AND f.queue IN (q.name, '')
-                        AND coalesce(f.namespace, q.namespace) = q.namespace AND coalesce(f.task, q.task) = q.task
-                    WHERE q.id = w.queue_id))
-                ELSE coalesce(w.from_us, now.us) END,
+            CASE w.mode WHEN 'new' THEN least(w.from_us, now.us, 1 + ",
+        first_pop_us!(queue_by_id!("w.queue_id"), "w.group_name", "q.name, ''"),
+        ") ELSE coalesce(w.from_us, now.us) END,
             now.us, w.conflation
         FROM (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS us FROM (SELECT count(*) FROM live) l) now
         CROSS JOIN unnest($1::uuid[], $2::text[], $3::text[], $4::int8[], $5::bool[])
             AS w(queue_id, group_name, mode, from_us, conflation)
         WHERE (w.queue_id IN (SELECT id FROM live)) IS TRUE
-        ORDER BY w.queue_id, w.group_name COLLATE \"C\" ON CONFLICT DO NOTHING RETURNING queue_id, group_name",
+        ORDER BY w.queue_id, w.group_name COLLATE \"C\" ON CONFLICT DO NOTHING RETURNING queue_id, group_name"
+    ),
     types: &[Type::UUID_ARRAY, Type::TEXT_ARRAY, Type::TEXT_ARRAY, Type::INT8_ARRAY, Type::BOOL_ARRAY],
 };
 const GROUPS: Sql = Sql {

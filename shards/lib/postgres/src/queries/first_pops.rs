@@ -6,7 +6,10 @@ use queen_model::{
 };
 use tokio_postgres::types::Type;
 
-use super::values::{Id, get};
+use super::{
+    lookup::{first_pop_us, queue_by_name},
+    values::{Id, get},
+};
 use crate::connection::session::{QueryError, Session, Sql};
 
 /// Returns the stored time of each, or null. It writes nothing if they are stored and were seen lately.
@@ -14,7 +17,8 @@ use crate::connection::session::{QueryError, Session, Sql};
 /// Parameters: 1 tenants, 2 groups, 3 scopes, 4 queues, 5 times, 6 after what time they are renewed, 7 how long they are kept,
 /// 8 namespaces, 9 tasks.
 const FIND_OR_STORE: Sql = Sql {
-    text: "WITH now AS (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS us),
+    text: concat!(
+        "WITH now AS (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS us),
         asked AS MATERIALIZED (
             SELECT w.*, f.first_us, f.seen_us
             FROM unnest($1::uuid[], $2::text[], $3::int8[], $4::text[], $5::int8[], $8::text[], $9::text[]) WITH ORDINALITY
@@ -30,18 +34,21 @@ const FIND_OR_STORE: Sql = Sql {
             DELETE FROM queen.first_pop WHERE ctid = ANY(ARRAY(
                 SELECT ctid FROM queen.first_pop WHERE seen_us < (SELECT us FROM now) - $7
                 ORDER BY seen_us LIMIT 4 * (SELECT count(*) FROM stored) FOR UPDATE SKIP LOCKED)))
-        SELECT least(first_us, (
-                SELECT min(f.first_us) FROM queen.queue q JOIN queen.first_pop f
-                    ON f.tenant = w.tenant AND f.group_name = w.group_name AND f.queue = ''
-                    AND coalesce(f.namespace, q.namespace) = q.namespace AND coalesce(f.task, q.task) = q.task
-                WHERE w.at_us IS NULL AND q.tenant = w.tenant AND q.name = w.queue)), place
-        FROM asked w",
+        SELECT least(first_us, CASE WHEN at_us IS NULL THEN ",
+        first_pop_us!(queue_by_name!("w.tenant", "w.queue"), "w.group_name", "''"),
+        " END), place FROM asked w"
+    ),
     types: &[Type::UUID_ARRAY, Type::TEXT_ARRAY, Type::INT8_ARRAY, Type::TEXT_ARRAY, Type::INT8_ARRAY, Type::INT8, Type::INT8, Type::TEXT_ARRAY, Type::TEXT_ARRAY],
 };
-const FORGET: Sql = Sql {
-    text: "DELETE FROM queen.first_pop f WHERE tenant = $1 AND group_name = $2 AND ($3 IS NULL OR queue = $3
-        OR queue = '' AND EXISTS (SELECT FROM queen.queue q WHERE q.tenant = $1 AND q.name = $3
-            AND coalesce(f.namespace, q.namespace) = q.namespace AND coalesce(f.task, q.task) = q.task))",
+const FORGET_ALL: Sql =
+    Sql { text: "DELETE FROM queen.first_pop WHERE tenant = $1 AND group_name = $2", types: &[Type::UUID, Type::TEXT] };
+const FORGET_OF_QUEUE: Sql = Sql {
+    text: concat!(
+        "DELETE FROM queen.first_pop f WHERE tenant = $1 AND group_name = $2 AND queue IN ($3, '')
+        AND (queue = $3 OR EXISTS (SELECT FROM ",
+        queue_by_name!("$1", "$3"),
+        " q WHERE coalesce(f.namespace, q.namespace) = q.namespace AND coalesce(f.task, q.task) = q.task))"
+    ),
     types: &[Type::UUID, Type::TEXT, Type::TEXT],
 };
 
@@ -81,5 +88,9 @@ pub(super) async fn forget(
     session: &Session,
     GroupChange { tenant, group, queue, .. }: &GroupChange,
 ) -> Result<(), QueryError> {
-    session.query(&FORGET, &[&Id::from(*tenant), &&**group, &queue.as_deref()]).await.map(drop)
+    let (tenant, group) = (Id::from(*tenant), &**group);
+    match queue.as_deref() {
+        None => session.query(&FORGET_ALL, &[&tenant, &group]).await.map(drop),
+        Some(queue) => session.query(&FORGET_OF_QUEUE, &[&tenant, &group, &queue]).await.map(drop),
+    }
 }

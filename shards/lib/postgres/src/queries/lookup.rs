@@ -55,6 +55,21 @@ macro_rules! queues_of {
     };
 }
 
+/// The time of a group's earliest pop that has covered the queue `q`, or null. `$names` are the queues that it may have named.
+macro_rules! first_pop_us {
+    ($queue:expr, $group:literal, $names:literal) => {
+        concat!(
+            concat!(
+                "(SELECT min(f.first_us) FROM ",
+                $queue,
+                " q CROSS JOIN LATERAL (SELECT first_us FROM queen.first_pop"
+            ),
+            concat!(" WHERE tenant = q.tenant AND group_name = ", $group, " AND queue IN (", $names, ")"),
+            " AND coalesce(namespace, q.namespace) = q.namespace AND coalesce(task, q.task) = q.task OFFSET 0) f)"
+        )
+    };
+}
+
 /// The partition with an id.
 macro_rules! partition_by_id {
     ($id:expr) => {
@@ -191,6 +206,7 @@ macro_rules! letter_place {
 }
 
 pub(crate) use cursors_of;
+pub(crate) use first_pop_us;
 pub(crate) use group_by_name;
 pub(crate) use groups_of;
 pub(crate) use has_no_cursor;

@@ -37,7 +37,7 @@ use queen_model::{
     row::{DeadLetter, PartitionRow},
     sharing::CatchUp,
     spans::{Span, Spans},
-    store::{Admin, Append, Batch, Create, Created, CursorWrite, Done, LeaseWrite, Load, Loaded, Work},
+    store::{Admin, Append, Batch, Create, Created, CursorWrite, Done, FirstPop, LeaseWrite, Load, Loaded, Work},
     summary::SummaryPage,
     trace::{NewTrace, Page, Trace, TraceFilter},
 };
@@ -354,6 +354,11 @@ impl Subject<'_> {
             _ => self.queue(),
         };
         self.meter.load(1, Load::Partition { queue, name: "999".into() }).await;
+        for (name, at_us) in [("", Some(1)), ("wide", None)] {
+            let pop =
+                FirstPop { tenant: TENANT, group: "new".into(), queue: name.into(), filter: [None, None], scope: 1 };
+            create(self.meter, vec![Create::FirstPop(pop, at_us)]).await;
+        }
         let group = Create::Group { queue, group: "new".into(), mode: "all".into(), from_us: None, conflation: false };
         let created = create(self.meter, vec![partition(queue, "2"), partition(queue, &self.name), group]).await;
         let Created::Partition(row) = &created[0] else { panic!("{created:?}") };

@@ -17,6 +17,8 @@ INSERT INTO queen.cursor (partition_id, group_name, version, next, run_end, retr
     SELECT partition, 'g', 1, 0, 0, 0, 0 FROM other ON CONFLICT DO NOTHING;
 INSERT INTO queen.queue_group (queue_id, group_name, mode, from_us, created_us, conflation)
     SELECT queue, 'g', 'all', 0, us, false FROM other ON CONFLICT DO NOTHING;
+INSERT INTO queen.first_pop (tenant, group_name, scope, queue, first_us, seen_us)
+    SELECT tenant, 'other', n, 'other-' || n, us, us FROM other ON CONFLICT DO NOTHING;
 INSERT INTO queen.group_change SELECT queue, 'g', us FROM other ON CONFLICT DO NOTHING;
 INSERT INTO queen.queue_key SELECT queue, 7, us FROM other ON CONFLICT DO NOTHING;
 INSERT INTO queen.dead_letter (id, partition_id, at_offset, group_name, transaction_id, error, retries, record, failed_us)
