@@ -739,7 +739,7 @@ pub(super) const TABLE: &[Setting] = &[
         "ms",
         100..=3_600_000,
         ephemeral.member_ttl_ms,
-        "A broker that is silent for this long loses its ephemeral partitions to the others."
+        "A broker that is silent for this long loses its ephemeral partitions to the others. A dead one loses them at once."
     ),
     integer!(
         "QUEEN_EPHEMERAL_MAX_QUEUES",
@@ -871,7 +871,7 @@ pub(super) const TABLE: &[Setting] = &[
         "ms",
         10..=60_000,
         mesh.heartbeat_ms,
-        "How long a connection to a peer may be idle before a heartbeat is sent."
+        "How long a connection to a peer may be idle before a heartbeat is sent. At most 25 ms while calls have deadlines."
     ),
     integer!(
         "QUEEN_SYNC_DEAD_THRESHOLD_MS",

@@ -55,11 +55,15 @@ class Relay:
         self.port: int = self._listener.getsockname()[1]
         threading.Thread(target=self._accept, daemon=True).start()
 
-    def cut(self) -> None:
-        """Closes all connections, and new ones until `mend`."""
-        self._is_cut = True
+    def reset(self) -> None:
+        """Closes all connections."""
         for connection in self._connections.copy():
             shut(connection.client, connection.server)
+
+    def cut(self) -> None:
+        """The same, and closes new ones until `mend`."""
+        self._is_cut = True
+        self.reset()
 
     def mend(self) -> None:
         self._is_cut = False

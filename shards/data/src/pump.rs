@@ -69,12 +69,12 @@ impl Edge {
         }
     }
 
-    fn serve_ask(self: &Rc<Self>, ticket: Ticket, ask: Ask) {
-        let has_moved = match &ask {
+    fn serve_ask(self: &Rc<Self>, ticket: Ticket, mut ask: Ask) {
+        let has_moved = match &mut ask {
             Ask::Push(offer) if is_offer(&offer.partition) => !self.has_inbox(offer.key.tenant, &offer.key.queue),
-            Ask::Push(push) => self.has_moved(&push.key, &push.partition),
+            Ask::Push(push) => self.has_moved(&push.key, &push.partition) && !self.admit_diverted_call(push),
             Ask::PushShared(push) => self.has_moved(&push.key, &push.partition),
-            Ask::Pop(pop) => self.pop_has_moved(pop),
+            Ask::Pop(pop) => self.pop_has_moved(pop) && !self.admit_second_pop(pop),
             _ => false,
         };
         if has_moved {
@@ -95,7 +95,9 @@ impl Edge {
         }
         let answer = match ask {
             Ask::PushShared(push) => return self.answer_push(ticket, self.push_shared_here(*push)),
-            Ask::Look(pop, _) | Ask::Take(pop) if self.part_has_moved(&pop) => refused(ApiError::owner_moved()),
+            Ask::Look(pop, _) | Ask::Take(pop) if self.part_has_moved(&pop) || self.hides_calls_from(&pop) => {
+                refused(ApiError::owner_moved())
+            }
             Ask::Look(pop, _woken) => match self.serve_look(ticket, &pop) {
                 Some(answer) => answer,
                 None => return,
@@ -288,7 +290,8 @@ impl Edge {
     fn serve_pop_first(&self, ticket: Ticket, ask: PopAsk) -> Option<Answer> {
         let (QueueKey { tenant, queue }, waits) = (&ask.key, ask.wait_ms > 0);
         let has_window = || self.engine.borrow().declared(*tenant, queue).is_some_and(|limits| limits.window.is_some());
-        if !self.engine.borrow().has_partitions(*tenant, queue) || waits && has_window() {
+        if !self.engine.borrow().has_partitions(*tenant, queue) || waits && has_window() || self.hides_calls_from(&ask)
+        {
             return Some(Answer::Elsewhere);
         }
         match self.serve_pop(ticket, &PopAsk { wait_ms: 0, ..ask }) {

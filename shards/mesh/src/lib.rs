@@ -9,7 +9,8 @@
 //! peers       the peers to dial, parsed from the setting or its file
 //! outbound    the connection that this node has dialled to a peer, and the frames that wait for it
 //! inbound     a connection that was accepted, and the frames that arrive on it
-//! membership  which nodes are alive, leaving, or members that own partitions
+//! membership  which nodes are alive, quiet, leaving, or members that own partitions
+//! pauses      this node's own pauses, during which no peer counts as silent
 //! startup     when this node begins to serve its partitions
 //! node        all of these together
 //! stats       counters
@@ -23,12 +24,13 @@ mod inbound;
 mod membership;
 mod node;
 mod outbound;
+mod pauses;
 mod peers;
 mod role;
 mod startup;
 mod stats;
 
-pub use membership::LEAVING_MS;
+pub use membership::{DEADLINES_MS, LEAVING_MS, QUIET_MS};
 pub use node::{Action, Config, Connection, HANDSHAKE_MS, IDS_MAX, INPUT_BYTES_MAX, Node, PeerMessage, UNPROVEN_MAX};
 pub use outbound::{BACKOFF_MAX_MS, BACKOFF_MIN_MS, QUEUE_BYTES_MAX, QUEUE_FRAMES_MAX};
 pub use peers::{PEERS_MAX, Peer, PeersError, parse_peers, parse_peers_file};

@@ -12,6 +12,7 @@ use queen_wire::mesh::{HandshakeError, Identity, Listener, Message, Nonce, Secre
 use crate::inbound::{ACTIVE_HEARTBEATS, CloseReason, Inbound, PeerEvent};
 use crate::membership::Membership;
 use crate::outbound::{Fault, HandshakeProgress, Outbound, QueuedFrame};
+use crate::pauses::Pauses;
 use crate::peers::Peer;
 use crate::stats::{FrameKind, Stats};
 
@@ -68,6 +69,13 @@ pub struct PeerMessage {
 pub enum Action {
     /// Resolve and dial this peer, given by its index in the setting. Then report the outcome.
     Dial(usize),
+    /// Dial a peer's HTTP port, and report to [`Node::probed`] whether it refuses.
+    Probe {
+        /// The peer's incarnation.
+        epoch: u64,
+        /// The base address of the port.
+        http_addr: String,
+    },
     /// Close this connection. Do not report anything about it any more.
     Close(Connection),
     /// A peer has sent this.
@@ -102,6 +110,7 @@ pub struct Node {
     membership: Membership,
     /// When each id was last heard, including those that are no members.
     heard_ms: BTreeMap<Arc<str>, u64>,
+    pauses: Pauses,
     stats: Stats,
     actions: VecDeque<Action>,
     /// The maintenance switches for pushes and pops. A peer gets them before anything else, so that it need not wait
@@ -130,6 +139,7 @@ impl Node {
             inbound: BTreeMap::new(),
             membership,
             heard_ms: BTreeMap::new(),
+            pauses: Pauses::default(),
             stats: Stats::default(),
             actions,
             switches: None,
@@ -137,6 +147,7 @@ impl Node {
             is_leaving: false,
             view: View::default(),
         };
+        node.pauses.run(None, now_ms);
         node.advance(now_ms);
         node
     }
@@ -200,7 +211,7 @@ impl Node {
         if let Some(inbound) = self.inbound.get_mut(&connection) {
             return inbound.take_output();
         }
-        let heartbeat_ms = self.config.heartbeat_ms;
+        let heartbeat_ms = self.membership.heartbeat_ms(self.config.heartbeat_ms);
         let outbound = self.outbound.iter_mut().find(|outbound| outbound.connection() == Some(connection));
         outbound.and_then(|outbound| outbound.take_output(heartbeat_ms, now_ms))
     }
@@ -212,13 +223,23 @@ impl Node {
         let silence_deadline =
             self.outbound.iter().filter_map(|outbound| self.silence_deadline(outbound)).map(|(_, at_ms)| at_ms);
         let inbound = self.inbound.values().map(|inbound| self.close_deadline(inbound).0);
-        outbound.chain(silence_deadline).chain(inbound).chain(self.membership.next_ms(now_ms)).min()
+        let silences = silence_deadline.chain(inbound).chain(self.membership.next_ms(self.pauses.listened_ms(now_ms)));
+        outbound.chain(silences.map(|at_ms| self.pauses.postpone(at_ms))).min()
+    }
+
+    /// The time by which the silence of peers is judged. After a pause of this node, it is earlier than `now_ms`.
+    fn listened_ms(&mut self, now_ms: u64) -> u64 {
+        let due_ms = self.pauses.idle_since_ms(now_ms).and_then(|since_ms| self.next_ms(since_ms));
+        self.pauses.run(due_ms, now_ms);
+        self.pauses.listened_ms(now_ms)
     }
 
     /// Does what is due: dials peers, ends handshakes that take too long, and removes members that are silent.
     pub fn advance(&mut self, now_ms: u64) {
+        let listened_ms = self.listened_ms(now_ms);
         for peer in 0..self.outbound.len() {
-            let silence_deadline = self.silence_deadline(&self.outbound[peer]).filter(|&(_, at_ms)| at_ms <= now_ms);
+            let silence_deadline =
+                self.silence_deadline(&self.outbound[peer]).filter(|&(_, at_ms)| at_ms <= listened_ms);
             if let Some(id) = silence_deadline.map(|(id, _)| Arc::clone(id)) {
                 self.stats.fault("silent");
                 self.redial(peer, &id, now_ms);
@@ -233,7 +254,7 @@ impl Node {
         }
         let late = |(&connection, inbound): (&Connection, &Inbound)| {
             let (at_ms, reason) = self.close_deadline(inbound);
-            (at_ms <= now_ms).then_some((connection, reason))
+            (at_ms <= listened_ms).then_some((connection, reason))
         };
         for (connection, reason) in self.inbound.iter().filter_map(late).collect::<Vec<_>>() {
             match reason {
@@ -276,11 +297,24 @@ impl Node {
         }
     }
 
-    /// The caller could not connect to a peer.
-    pub fn dial_failed(&mut self, peer: usize, now_ms: u64) {
+    /// The caller could not connect to a peer. `is_refused` says whether its host has said that nothing listens there.
+    pub fn dial_failed(&mut self, peer: usize, is_refused: bool, now_ms: u64) {
         let jitter = self.jitter();
         self.outbound[peer].ended(false, self.config.legacy, jitter, now_ms);
         self.membership.dial_failed(peer);
+        self.membership.set_refuses(peer, is_refused);
+        self.update_members(now_ms);
+    }
+
+    /// The outcome of an [`Action::Probe`].
+    pub fn probed(&mut self, epoch: u64, is_refused: bool, now_ms: u64) {
+        self.membership.probed(epoch, is_refused);
+        self.update_members(now_ms);
+    }
+
+    /// This node has had a call with a deadline. For [a while](crate::DEADLINES_MS), all nodes then look out for quiet members.
+    pub fn note_deadlines(&mut self, now_ms: u64) {
+        self.membership.note_deadlines(now_ms);
         self.update_members(now_ms);
     }
 
@@ -530,8 +564,10 @@ impl Node {
             self.stats.failed("closed");
         }
         if let Some(peer) = self.peer_of(connection) {
+            // A proxy in front of a dead peer accepts a connection, and then closes it.
+            self.membership.set_refuses(peer, !self.outbound[peer].is_up());
             let jitter = self.jitter();
-            self.outbound[peer].ended(false, self.config.legacy, jitter, now_ms);
+            self.outbound[peer].closed(self.config.legacy, jitter, now_ms);
         }
         self.update_members(now_ms);
     }
@@ -648,7 +684,11 @@ impl Node {
     fn update_members(&mut self, now_ms: u64) {
         let is_connected = |id: &Arc<str>| self.inbound.values().any(|inbound| inbound.id() == Some(id));
         self.membership.set_connections(|peer| self.outbound[peer].is_up(), is_connected);
-        self.actions.extend(self.membership.advance(now_ms).map(Action::Members));
+        let listened_ms = self.listened_ms(now_ms);
+        self.actions.extend(self.membership.advance(listened_ms).map(Action::Members));
+        while let Some((epoch, http_addr)) = self.membership.take_probe() {
+            self.actions.push_back(Action::Probe { epoch, http_addr });
+        }
         if self.view != *self.membership.view() {
             self.view = self.membership.view().clone();
             for outbound in self.outbound.iter_mut().filter(|outbound| outbound.up_since().is_some()) {

@@ -29,6 +29,9 @@ pub const BACKOFF_MAX_MS: u64 = 3_000;
 /// A connection with the old handshake counts as good once it has lasted this long.
 const STABLE_MS: u64 = 10_000;
 
+/// A connection that has lasted this long is dialled again without a pause, which shows whether its peer has died.
+const SETTLED_MS: u64 = BACKOFF_MIN_MS;
+
 /// The pause before a peer that has this node's own id is dialled again. Usually it is this node itself.
 const SELF_CONNECTION_PAUSE_MS: u64 = 60_000;
 
@@ -229,6 +232,15 @@ impl Outbound {
         self.dropped += self.queue.len() as u64;
         self.queue.clear();
         self.queued_bytes = 0;
+    }
+
+    /// The other end has closed the connection.
+    pub(crate) fn closed(&mut self, legacy: bool, jitter: u64, now_ms: u64) {
+        let was_settled = self.up_since().is_some_and(|(_, since_ms)| since_ms + SETTLED_MS <= now_ms);
+        self.ended(false, legacy, jitter, now_ms);
+        if was_settled {
+            self.link = Link::Down { at_ms: now_ms };
+        }
     }
 
     /// A peer with this id has dialled this node. If it is, or may be, the one at this address, it is dialled without a

@@ -43,6 +43,11 @@ fn actions(node: &mut Node) -> Vec<Action> {
     std::iter::from_fn(|| node.take_action()).collect()
 }
 
+/// Lets time pass without a pause of the node.
+fn run(node: &mut Node, time_ms: std::ops::RangeInclusive<u64>) {
+    time_ms.for_each(|now_ms| node.advance(now_ms));
+}
+
 fn closes(node: &mut Node, connection: Connection) -> bool {
     actions(node).contains(&Action::Close(connection))
 }
@@ -112,12 +117,12 @@ fn a_peer_that_comes_back_is_dialled_at_once() {
     actions(&mut node);
     let mut now_ms = 0;
     for _ in 0..10 {
-        node.dial_failed(0, now_ms);
+        node.dial_failed(0, true, now_ms);
         now_ms += 2 * BACKOFF_MAX_MS;
         node.advance(now_ms);
         assert!(actions(&mut node).contains(&Action::Dial(0)));
     }
-    node.dial_failed(0, now_ms);
+    node.dial_failed(0, true, now_ms);
     node.advance(now_ms + 1);
     assert!(!actions(&mut node).contains(&Action::Dial(0)), "the pause is long by now");
     let _seal = prove(&mut node, 7, "b", 9, now_ms + 1);
@@ -169,8 +174,8 @@ fn a_peer_that_is_slow_or_silent_in_the_handshake_is_disconnected() {
     let mut node = node(Some("s3cret"), false);
     node.accepted(7, REMOTE, 0);
     node.accepted(8, REMOTE, 0);
+    run(&mut node, 0..=HANDSHAKE_MS - 1);
     node.received(8, &[0, 0], HANDSHAKE_MS - 1);
-    node.advance(HANDSHAKE_MS - 1);
     assert!(!closes(&mut node, 7));
     node.advance(HANDSHAKE_MS);
     let closed = actions(&mut node);
@@ -187,7 +192,7 @@ fn ten_thousand_handshakes_at_once_take_no_more_memory_than_a_few() {
     let closed = actions(&mut node).iter().filter(|action| matches!(action, Action::Close(_))).count();
     assert_eq!(closed, 10_000 - UNPROVEN_MAX);
     assert_eq!(node.stats().handshake_failures["too_many"], 10_000 - UNPROVEN_MAX as u64);
-    node.advance(HANDSHAKE_MS);
+    run(&mut node, 0..=HANDSHAKE_MS);
     actions(&mut node);
     prove(&mut node, 10_000, "b", 9, HANDSHAKE_MS);
     assert!(!closes(&mut node, 10_000), "there is room again");
@@ -229,7 +234,7 @@ fn an_hour_of_pushes_to_a_peer_that_is_down_costs_nothing() {
         for action in actions(&mut node) {
             if action == Action::Dial(0) {
                 dials += 1;
-                node.dial_failed(0, now_ms);
+                node.dial_failed(0, true, now_ms);
             }
         }
         for _ in 0..10 {

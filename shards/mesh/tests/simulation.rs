@@ -1,4 +1,4 @@
-//! Three to five nodes in virtual time, with crashes, restarts and network partitions. Once the faults have ended, all
+//! Three to five nodes in virtual time, with crashes, restarts, pauses and network partitions. Once the faults have ended, all
 //! nodes have to agree on the members and on every owner.
 //!
 //! Each run has a seed. A failure prints it, and `QUEEN_SIM_SEED` runs that seed alone.
@@ -7,8 +7,9 @@ mod network;
 
 use std::collections::BTreeSet;
 
-use network::{FAULTY_DELAYS_MS, Network, SECRET};
+use network::{FAULTY_DELAYS_MS, Network, Port, SECRET};
 use queen_ids::TenantId;
+use queen_mesh::{DEADLINES_MS, FrameKind, QUIET_MS};
 use queen_testing::{Random, seeds};
 use queen_wire::mesh::{Message, PartitionHint, Secret};
 
@@ -32,17 +33,37 @@ impl World {
     fn new(seed: u64) -> Self {
         let mut random = Random::new(seed);
         let count = 3 + random.below(3) as usize;
+        Self::of(count, seed, random)
+    }
+
+    fn of(count: usize, seed: u64, random: Random) -> Self {
         Self { seed, network: Network::new(seed, count, FAULTY_DELAYS_MS, random), has_left: BTreeSet::new() }
     }
 
     /// Nodes that have found each other on a fast network.
     fn settled(seed: u64) -> Self {
-        let mut world = Self::new(seed);
-        world.network.set_delays(NORMAL_DELAYS_MS);
-        let time_ms = 2 * RESTART_MS + world.network.random.below(1_000);
-        world.run_for(time_ms);
-        world.check();
-        world
+        Self::new(seed).settle()
+    }
+
+    fn settle(mut self) -> Self {
+        self.network.set_delays(NORMAL_DELAYS_MS);
+        let time_ms = 2 * RESTART_MS + self.network.random.below(1_000);
+        self.run_for(time_ms);
+        self.check();
+        self
+    }
+
+    /// Node 1 has a call with a deadline.
+    fn call(&mut self) {
+        self.network.with(1, |node, now_ms| node.note_deadlines(now_ms));
+        self.check_for(AT_ONCE_MS);
+    }
+
+    /// The numbers of members and of quiet ones, at each node that runs and is not paused.
+    fn counts(&self) -> BTreeSet<(usize, usize)> {
+        let awake = (0..self.network.count()).filter(|&node| !self.network.is_paused(node));
+        let known = awake.filter_map(|node| Some(self.network.node(node)?.members()));
+        known.map(|members| (members.members.len(), members.quiet.len())).collect()
     }
 
     fn run_for(&mut self, time_ms: u64) {
@@ -78,7 +99,7 @@ impl World {
         let network = &mut self.network;
         let count = network.count() as u64;
         let (one, other) = (network.random.below(count) as usize, network.random.below(count) as usize);
-        match network.random.below(10) {
+        match network.random.below(13) {
             0 => network.crash(one),
             1..=2 => {
                 if network.node(one).is_none() {
@@ -104,11 +125,17 @@ impl World {
                 }
             }
             7 => {
-                if network.node(one).is_some() {
+                if network.node(one).is_some() && !network.is_paused(one) {
                     network.with(one, |node, now_ms| node.leave(now_ms));
                     self.has_left.insert(one);
                 }
             }
+            8 => {
+                let time_ms = [200, 2_000, 6_000][network.random.below(3) as usize];
+                network.pause(one, time_ms);
+            }
+            9 => network.reject(one, other, &[Port::Mesh][..one % 2]),
+            10 => network.with(one, |node, now_ms| node.note_deadlines(now_ms)),
             _ => {
                 let place = PartitionHint { queue: "q".into(), ..PartitionHint::default() };
                 network.with(one, |node, _| node.send(Message::Available(vec![place])));
@@ -152,6 +179,7 @@ impl World {
             let members = network.node(index).expect("it is there").members();
             let ids: Vec<_> = members.members.iter().map(|member| member.id.to_string()).collect();
             assert_eq!(ids, expected, "seed {seed}: what node {index} knows");
+            assert!(!members.is_quiet(&members.me), "seed {seed}: node {index} hears itself");
             assert!(!members.is_starting, "seed {seed}: node {index} has started");
             for (member, &node) in members.members.iter().zip(&here) {
                 let incarnation = network.incarnation(node);
@@ -333,6 +361,115 @@ fn the_members_stay_while_running_nodes_get_a_new_secret() {
             assert!(running.all(|node| node.stats().by_previous_secret == 0), "seed {seed}");
         }
     }
+}
+
+/// Less than the TTL, from the last heartbeat on.
+const WITHIN_TTL_MS: u64 = 2_900;
+
+#[test]
+fn a_crash_is_known_at_once_as_long_as_there_is_a_witness() {
+    for seed in seeds(6) {
+        let mut world = World::settled(seed);
+        for node in 2..world.network.count() {
+            world.network.crash(node);
+            world.run_for(10);
+            world.check();
+            let pause_ms = world.network.random.below(5_000);
+            world.check_for(pause_ms);
+        }
+        world.network.crash(1);
+        world.run_for(WITHIN_TTL_MS);
+        assert_eq!(world.counts(), [(2, 0)].into(), "seed {seed}");
+        world.run_for(4_000 - WITHIN_TTL_MS);
+        world.check();
+    }
+}
+
+#[test]
+fn neither_resets_nor_a_firewall_that_rejects_move_a_partition() {
+    for seed in seeds(4) {
+        for count in [2, 3, 5] {
+            let mut world = World::of(count, seed, Random::new(seed)).settle();
+            world.call();
+            let all = Vec::from_iter((1..count).flat_map(|other| [(0, other), (other, 0)]));
+            let firewalls: [(&[_], &[_]); 3] =
+                [(&all, &[]), (&all[..2], &[Port::Mesh, Port::Http]), (&all, &[Port::Mesh])];
+            for (directions, ports) in firewalls {
+                directions.iter().for_each(|&(from, to)| world.network.reject(from, to, ports));
+                world.check_for(1_000);
+                world.network.heal();
+                world.check_for(5_000);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_paused_node_is_quiet_while_calls_have_deadlines_and_blames_nobody_when_it_wakes() {
+    for seed in seeds(4) {
+        for (count, pause_ms) in [(2, 200), (3, 200), (3, 2_000), (5, 2_000), (3, 9_000)] {
+            let mut world = World::of(count, seed, Random::new(seed)).settle();
+            world.call();
+            let version = |world: &World| world.network.node(0).expect("it runs").members().version;
+            let before = version(&world);
+            world.network.pause(0, pause_ms);
+            world.check_for(QUIET_MS * 2 / 3);
+            assert_eq!(world.counts(), [(count, 0)].into(), "seed {seed}");
+            world.run_for(QUIET_MS / 2);
+            assert_eq!(world.counts(), [(count, 1)].into(), "seed {seed}");
+            world.run_for(pause_ms);
+            assert_eq!(world.counts(), [(count, 0)].into(), "seed {seed}");
+            assert!(pause_ms > 4_000 || version(&world) == before, "seed {seed}: it has changed its mind");
+            world.check();
+        }
+    }
+}
+
+#[test]
+fn a_node_that_wakes_after_its_ttl_drops_no_other() {
+    for seed in seeds(4) {
+        let mut world = World::settled(seed);
+        let pause_ms = 4_000 + world.network.random.below(8_000);
+        world.network.pause(0, pause_ms);
+        for _ in 0..pause_ms + 500 {
+            world.run_for(1);
+            let members = world.network.node(0).expect("it runs").members();
+            assert_eq!(members.members.len(), world.network.count(), "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn lost_packets_make_a_node_quiet_only_if_nobody_hears_it_and_that_one_blames_nobody() {
+    for seed in seeds(4) {
+        let mut world = World::settled(seed);
+        let count = world.network.count();
+        world.call();
+        for other in 1..count {
+            assert_eq!(world.counts(), [(count, 0)].into(), "seed {seed}");
+            world.network.part(0, other);
+            world.network.part(other, 0);
+            world.check_for(2 * QUIET_MS);
+        }
+        let quiet = |node| world.network.node(node).expect("it runs").members().quiet.clone();
+        assert!(quiet(0).is_empty() && (1..count).all(|node| quiet(node) == ["node-0".into()]), "seed {seed}");
+    }
+}
+
+#[test]
+fn heartbeats_are_frequent_only_while_calls_have_deadlines() {
+    let mut world = World::settled(1);
+    let sent = |world: &World| world.network.node(0).expect("it runs").stats().peers[0].sent[&FrameKind::Heartbeat];
+    let in_a_second = |world: &mut World| {
+        let before = sent(world);
+        world.run_for(1_000);
+        sent(world) - before
+    };
+    assert_eq!(in_a_second(&mut world), 1);
+    world.call();
+    assert_eq!(in_a_second(&mut world), 40);
+    world.run_for(DEADLINES_MS);
+    assert_eq!(in_a_second(&mut world), 1);
 }
 
 #[test]

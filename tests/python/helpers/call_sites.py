@@ -17,7 +17,7 @@ _numbers = itertools.count()
 
 
 @contextlib.contextmanager
-def brokers(directory, count, programs=(None,) * 3, **settings):
+def brokers(directory, count, programs=(None,) * 5, **settings):
     with contextlib.ExitStack() as running:
         meshes = mesh_settings([f"queen-{number}" for number in range(count)]) if count > 1 else [{}]
         nodes = []
@@ -87,6 +87,9 @@ class Calls(contextlib.ExitStack):
 
     def pop(self, query="autoAck=true&wait=true"):
         return self.worker.ok("GET", f"{API}/pop?queue={self.queue}&{query}")["messages"]
+
+    def begin_pop(self, query="autoAck=true&wait=true"):
+        return self._threads.submit(self.pop, f"{query}&timeout={LONG_MS}")
 
     def reply(self, message, **members):
         return self.worker.call("POST", f"{API}/push", {"queue": message["replyTo"], "messages": [members]})

@@ -11,6 +11,9 @@ use crate::shard::{
     protocol::{AckAsk, AckResults, Ask, PopAsk, PushAsk, RequestAsk},
 };
 
+/// The detail of a refusal whose request has not reached its owner.
+const NOT_SENT: &str = "notSent";
+
 /// A request to another node. It names the access that this node has verified for it.
 pub(super) fn request(tenant: TenantId, ask: peer::Ask) -> peer::Request {
     peer::Request { tenant, access: access_to(&ask).map_or(0, Access::level), ask }
@@ -153,8 +156,8 @@ pub(super) fn peer_results(results: AckResults) -> Vec<(String, peer::AckOutcome
 
 /// An error of this node as a refusal for another one.
 pub(crate) fn peer_refusal(error: &ApiError) -> Refusal {
-    let detail =
-        error.worker_error.as_deref().or(error.reason.map(NoReplyReason::as_str)).unwrap_or_default().to_owned();
+    let detail = error.worker_error.as_deref().or(error.reason.map(NoReplyReason::as_str));
+    let detail = detail.or(error.is_not_sent.then_some(NOT_SENT)).unwrap_or_default().to_owned();
     Refusal {
         code: error.code.word().to_owned(),
         message: error.message.clone(),
@@ -172,7 +175,7 @@ pub(super) fn local_error(refusal: Refusal) -> ApiError {
             error.reason = Some(NoReplyReason::from_word(&refusal.detail).unwrap_or(NoReplyReason::Timeout))
         }
         Code::WorkerError => error.worker_error = Some(refusal.detail.into()),
-        _ => {}
+        _ => error.is_not_sent = refusal.detail == NOT_SENT,
     }
     match refusal.retry_after_s {
         Some(seconds) => error.with_retry_after_s(seconds.into()),

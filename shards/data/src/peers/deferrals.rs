@@ -23,7 +23,7 @@ use queen_wire::peer::{Answer, Ask as PeerAsk};
 
 use super::{
     convert,
-    link::{Link, OutstandingRequest},
+    link::OutstandingRequest,
     wait_lists::{Turn, WaitLists},
 };
 use crate::{
@@ -146,8 +146,16 @@ impl Peers {
     /// Records who owned the partitions before a change of the members, and checks those that have gone without leaving.
     pub(crate) fn note_previous_owners(&self, before: Option<&Members>, now: &Members) {
         self.deferrals.previous_owners.borrow_mut().changed(self.now_ms(), before, now);
-        let expired = before.iter().flat_map(|before| &before.members).filter(|former| !now.is_there(&former.id));
-        expired.filter_map(|former| self.links.get(&former.id)).for_each(Link::note_expired);
+        let Some(before) = before else { return };
+        for former in before.members.iter().filter(|former| !now.is_there(&former.id)) {
+            let Some(link) = self.links.get(&former.id) else { continue };
+            if before.is_quiet(&former.id) {
+                // It has missed many heartbeats, and calls would have to wait for the check.
+                self.deferrals.previous_owners.borrow_mut().pass_over(&former.id);
+            } else {
+                link.note_expired();
+            }
+        }
     }
 
     /// The other nodes that were members until recently and may still hold messages of this node's partitions.

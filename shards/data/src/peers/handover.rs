@@ -180,10 +180,10 @@ impl Peers {
         self.outlet.set_release_error(None);
     }
 
-    /// The id of the owner of a partition, if that is another node.
+    /// The id of the owner of a partition, if that is another node and this one does not stand in for it.
     fn remote_owner(&self, tenant: TenantId, queue: &str, partition: &str) -> Option<Arc<str>> {
         match self.owner_of(tenant, queue, partition) {
-            Owner::Remote(member) => Some(member.id),
+            Owner::Remote(member) => Some(member.id).filter(|_| !self.has_diverted_calls(tenant, queue, partition)),
             Owner::Local | Owner::Pending => None,
         }
     }

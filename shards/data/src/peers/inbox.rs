@@ -69,6 +69,7 @@ impl Peers {
         })?;
         if has_deadline {
             self.engine.borrow_mut().set_target_of_inbox(inbox, queue, partition);
+            self.note_deadline(now_ms);
         }
         let terms =
             CallTerms { id: self.engine.borrow().call_of(inbox), wait_ms: wait_ms as u32, has_deadline, fails_fast };
@@ -136,7 +137,7 @@ impl Peers {
             let outcome = push.await;
             remote.inspect(|&(waiter, call)| peers.outlet.calls().note_way(waiter, call, true));
             let Outcome::Refused(refusal) = outcome else { return };
-            if refusal.code == Code::EphemeralForwardFailed {
+            if refusal.code == Code::EphemeralForwardFailed && !refusal.is_not_sent {
                 // It may have arrived.
                 peers.engine.borrow_mut().withdraw_request(peers.engine_now_ms(), inbox);
                 peers.timers.rearm(&peers);

@@ -30,6 +30,7 @@ use super::{
     pipe::{FRAME_UNITS, Pipe},
     relay,
     reports::REPORTS_MAX,
+    unconfirmed::Unconfirmed,
 };
 use crate::{
     peers::Peers,
@@ -61,6 +62,9 @@ const EXPIRED_PROBE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// How long requests are retried while the first connection to a new member is being made.
 const FIRST_CONNECT_MAX: Duration = Duration::from_secs(1);
+
+/// The same after a connection has ended. By then there is another one, or the mesh knows that the member is dead.
+const RECONNECT_MAX: Duration = Duration::from_millis(500);
 
 /// How often to check whether the peer is silent.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -103,8 +107,10 @@ pub(crate) struct Link {
     secret: RefCell<Option<Secret>>,
     /// Whether the [`spare`](super::spare) takes new requests, so that this connection can be closed.
     is_replaced: Cell<bool>,
-    /// Notified when a connection that was up has ended.
+    /// Notified when a connection that was up has ended, and when that was.
     lost: Notify,
+    lost_at: Cell<Option<Instant>>,
+    pub(super) unconfirmed: Unconfirmed,
     /// The declarations that were not announced over it.
     pub(super) missed: Missed,
     /// The half of its credit that calls and their replies may use.
@@ -148,6 +154,8 @@ impl Link {
             secret: RefCell::default(),
             is_replaced: Cell::new(false),
             lost: Notify::default(),
+            lost_at: Cell::new(None),
+            unconfirmed: Unconfirmed::default(),
             missed: Missed::default(),
             calls: Rc::new(Semaphore::new(Limits::default().credit as usize / 2)),
             reports: Semaphore::new(REPORTS_MAX),
@@ -203,6 +211,18 @@ impl Link {
     /// Whether the first connection is still being made and may be up in a moment.
     pub(super) fn is_connecting(&self) -> bool {
         self.connecting_until.get().is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Whether its connection has ended only a moment ago.
+    pub(super) fn was_just_lost(&self) -> bool {
+        self.lost_at.get().is_some_and(|at| at.elapsed() < RECONNECT_MAX)
+    }
+
+    /// Wakes the requests that wait for answers.
+    pub(super) fn wake_requests(&self) {
+        let connection = self.connection.borrow();
+        let wakers = connection.iter().flat_map(Dialing::tokens).filter_map(|slot| slot.waker.take());
+        wakers.for_each(rt::wake_within_budget);
     }
 
     /// Whether answers are due and nothing has arrived for `time`.
@@ -301,6 +321,7 @@ impl Link {
         let ended = self.connection.borrow_mut().take();
         if self.secret.take().is_some() {
             self.lost.notify();
+            self.lost_at.set(Some(Instant::now()));
         }
         self.probed_at.set(None);
         self.generation.set(self.generation.get() + 1);

@@ -73,6 +73,12 @@ impl Links {
         self.by_id.borrow().get(id).filter(|entry| entry.link.is_up()).map(|entry| entry.link.member().clone())
     }
 
+    /// Wakes the requests that wait for a member.
+    pub(super) fn wake_requests(&self, id: &str) {
+        let by_id = self.by_id.borrow();
+        by_id.get(id).into_iter().flat_map(|entry| [&entry.link, &entry.spare]).for_each(|link| link.wake_requests());
+    }
+
     /// All links, also those to former members.
     pub(super) fn all(&self) -> Vec<Rc<Link>> {
         self.by_id.borrow().values().map(LinkEntry::active).collect()

@@ -26,6 +26,10 @@ impl Peers {
             let asked = port.ask_parked(mesh_role_id(port.shards()), MeshAsk::WatchMembers { seen });
             let members = payload_of!(MeshAnswer::Members, asked.await.answer);
             let before = self.mesh.members.replace(Some(Arc::clone(&members)));
+            self.update_detours();
+            if before.as_ref().is_some_and(|before| before.places_like(&members)) {
+                continue;
+            }
             if self.node.cluster.is_some() {
                 self.links.note_change_of_members(self.now_ms());
                 self.engine.borrow_mut().expect_workers(self.engine_now_ms());

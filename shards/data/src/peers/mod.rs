@@ -5,6 +5,7 @@
 //!   the member owns over this link ([`request`]). At the other end, the shard that accepted the connection passes them
 //!   to the shard that owns the queue ([`serve`](mod@serve)).
 //! - While a link is down, a [`spare`] one goes through a third member ([`relay`]).
+//! - Calls go around a member that is quiet ([`detours`]), and replies do not wait for one ([`unconfirmed`]).
 //! - When the members change, partitions move to their new owners ([`handover`]). A new owner defers requests until the
 //!   partition has arrived ([`deferrals`]).
 //! - Operations on a whole queue go to all members ([`broadcast`]): resets, [`declarations`], and listings
@@ -21,6 +22,7 @@ mod broadcast;
 mod convert;
 mod declarations;
 mod deferrals;
+mod detours;
 mod dial;
 mod handover;
 mod inbox;
@@ -40,6 +42,7 @@ mod reused_inbox;
 mod serve;
 mod shares;
 mod spare;
+mod unconfirmed;
 mod wait_lists;
 
 use std::{cell::Cell, ops::Deref, rc::Rc};
@@ -59,8 +62,8 @@ pub(crate) use self::{
     shares::ClusterTotal,
 };
 use self::{
-    declarations::Declarations, deferrals::Deferrals, handover::Handover, links::Links, reports::LostMembers,
-    reused_inbox::InboxHolders, wait_lists::WaitLists,
+    declarations::Declarations, deferrals::Deferrals, detours::Detours, handover::Handover, links::Links,
+    reports::LostMembers, reused_inbox::InboxHolders, wait_lists::WaitLists,
 };
 use crate::shard::Shard;
 
@@ -74,6 +77,7 @@ pub(crate) struct Peers {
     pub(crate) lost_members: LostMembers,
     handover: Handover,
     deferrals: Deferrals,
+    detours: Detours,
     declarations: Declarations,
     inbox_holders: InboxHolders,
     /// The pops that wait at another node, and take turns at a [`local_watch`].
@@ -96,6 +100,7 @@ impl Peers {
             lost_members: LostMembers::default(),
             handover: Handover::default(),
             deferrals: Deferrals::default(),
+            detours: Detours::default(),
             declarations: Declarations::default(),
             inbox_holders: InboxHolders::default(),
             local_watches: WaitLists::default(),

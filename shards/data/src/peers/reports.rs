@@ -122,15 +122,7 @@ mod tests {
     fn members(ids: &[&str], leaving: &[&str]) -> Members {
         let list = |ids: &[&str]| ids.iter().map(|id| Member::new(id, &id[..1], 1)).collect();
         let (members, leaving) = (list(ids), list(leaving));
-        Members {
-            version: 1,
-            members,
-            me: "a".into(),
-            is_starting: false,
-            is_unlisted: false,
-            leaving,
-            requires_users: false,
-        }
+        Members { version: 1, members, me: "a".into(), leaving, ..Members::default() }
     }
 
     #[test]

@@ -16,11 +16,12 @@ use queen_fabric::members::Member;
 use queen_ids::{NoReplyReason, TenantId};
 use queen_listener::net::semaphore::{Permit, Semaphore};
 use queen_runtime::Deadline;
-use queen_wire::peer::{Answer, Ask, Purpose, Push, Request};
+use queen_wire::peer::{Answer, Ask, Pop, Purpose, Push, Request};
 
 use super::{
     AckOwner, DEFAULT_PARTITION, Owner, convert,
     deferrals::Barrier,
+    detours::{self, SecondPop},
     link::{ConnectionLost, Link, OutstandingRequest},
     local_watch::{HeldMessages, LocalWatch},
 };
@@ -50,6 +51,11 @@ pub(super) struct RoutedRequest {
     stage: Stage,
     /// Present while a pop without a partition waits for another node.
     watch: Option<LocalWatch>,
+    /// Present while a pop waits for an owner that is quiet.
+    second: Option<SecondPop>,
+    /// Whether it goes to a stand-in if its owner is quiet, and whether its last attempt has.
+    may_divert: bool,
+    is_diverted: bool,
     /// One batch may have more calls than a link has credit. So they take turns, and leave credit to other clients.
     is_of_call: bool,
     turn: Option<Permit<Rc<Semaphore>>>,
@@ -69,6 +75,8 @@ enum Stage {
     Remote(OutstandingRequest),
     /// The request is routed again after a pause.
     Paused(Deadline),
+    /// A pop that only waits at the stand-in. Each call that it gets there would leave a cancelled pop on the owner's link.
+    HeldBack(Deadline),
 }
 
 /// An attempt that failed.
@@ -80,7 +88,8 @@ struct Failure {
 }
 
 impl From<ApiError> for Failure {
-    fn from(error: ApiError) -> Self {
+    fn from(mut error: ApiError) -> Self {
+        error.is_not_sent = error.code == Code::EphemeralForwardFailed;
         let rejection = match error.code {
             Code::OwnerMoved => Some(Rejection::Moved { names_owner: false }),
             Code::EphemeralForwardFailed => Some(Rejection::NotConnected { is_connecting: false }),
@@ -104,7 +113,13 @@ impl RoutedRequest {
     /// The same for a push.
     pub(super) fn start_push(peers: &Rc<Peers>, push: protocol::PushAsk) -> Result<Operation, ApiError> {
         let (tenant, is_of_call) = (push.key.tenant, push.is_of_call());
-        Self { is_of_call, ..Self::new(peers, tenant, convert::peer_push(push)?, None) }.into_operation()
+        let may_divert = detours::has_deadline(&push.partition, push.purpose);
+        Self { is_of_call, may_divert, ..Self::new(peers, tenant, convert::peer_push(push)?, None) }.into_operation()
+    }
+
+    /// The same for a [`SecondPop`].
+    pub(super) fn start_second(peers: &Rc<Peers>, tenant: TenantId, pop: Pop) -> Result<Operation, ApiError> {
+        Self { may_divert: true, ..Self::new(peers, tenant, Ask::Pop(pop), None) }.into_operation()
     }
 
     fn new(peers: &Rc<Peers>, tenant: TenantId, ask: Ask, permit: Option<ParkedPermit>) -> Self {
@@ -119,6 +134,9 @@ impl RoutedRequest {
             _permit: permit,
             stage: Stage::Paused(Deadline::default()),
             watch: None,
+            second: None,
+            may_divert: false,
+            is_diverted: false,
             is_of_call: false,
             turn: None,
         }
@@ -147,7 +165,9 @@ impl RoutedRequest {
     fn route_to_owner(&mut self) -> Result<Stage, Failure> {
         let tenant = self.request.tenant;
         let (queue, partition) = convert::routing_key(&self.request.ask).expect("routed requests name a queue");
-        match self.peers.owner_of(tenant, queue, partition.unwrap_or(DEFAULT_PARTITION)) {
+        let stand_in = if self.may_divert { self.peers.stand_in(tenant, queue) } else { None };
+        self.is_diverted = stand_in.is_some();
+        match stand_in.unwrap_or_else(|| self.peers.owner_of(tenant, queue, partition.unwrap_or(DEFAULT_PARTITION))) {
             Owner::Local => self.ask_shard(),
             Owner::Pending => self.defer(queue, partition.unwrap_or(DEFAULT_PARTITION)),
             Owner::Remote(member) if partition.is_some() => self.send(&member),
@@ -194,6 +214,9 @@ impl RoutedRequest {
 
     /// Sends the request to another node.
     fn send(&mut self, to: &Member) -> Result<Stage, Failure> {
+        if self.second_stand_in().is_some() {
+            return Ok(Stage::HeldBack(Deadline::until(self.peers.clock.instant(self.wait_ends_ms))));
+        }
         self.send_over(&self.peers.links.to(to)?)
     }
 
@@ -215,7 +238,7 @@ impl RoutedRequest {
             Err(error) => {
                 let mut failure = Failure::from(error);
                 if let Some(Rejection::NotConnected { is_connecting }) = &mut failure.rejection {
-                    *is_connecting = link.is_connecting();
+                    *is_connecting = link.is_connecting() || link.was_just_lost();
                 }
                 Err(failure)
             }
@@ -227,7 +250,11 @@ impl RoutedRequest {
         self.stage = match next {
             Ok(stage) => stage,
             Err(Failure { rejection: None, error }) => return Err(error),
-            Err(Failure { rejection: Some(rejection), error }) => {
+            Err(Failure { rejection: Some(mut rejection), error }) => {
+                if self.is_diverted && matches!(rejection, Rejection::Moved { .. }) {
+                    // It may wait until its deadline, and the stand-in's other queues need the turn.
+                    (rejection, self.turn) = (Rejection::NoStandIn, None);
+                }
                 match self.redirects.reject(self.peers.now_ms(), rejection) {
                     Redirect::Retry { at_ms } => self.pause_until(at_ms),
                     Redirect::Follow | Redirect::Fail => return Err(error),
@@ -283,8 +310,27 @@ impl RoutedRequest {
         *pop
     }
 
+    /// Where a pop has to wait as well, because its owner is quiet.
+    fn second_stand_in(&self) -> Option<Owner> {
+        let Ask::Pop(pop) = &self.request.ask else { return None };
+        self.peers
+            .stand_in(self.request.tenant, &pop.queue)
+            .filter(|_| !self.may_divert && detours::may_be_workers(pop))
+    }
+
+    /// Ready with messages only.
+    fn poll_second(&mut self, cx: &mut Context<'_>) -> Poll<Outcome> {
+        let stand_in = self.second_stand_in().filter(|_| matches!(self.stage, Stage::Remote(_) | Stage::HeldBack(_)));
+        self.second.take_if(|second| Some(&second.stand_in) != stand_in.as_ref());
+        let (Some(stand_in), Ask::Pop(pop)) = (stand_in, &self.request.ask) else { return Poll::Pending };
+        self.second.get_or_insert_with(|| SecondPop::new(&self.peers, stand_in, self.request.tenant, pop)).poll(cx)
+    }
+
     fn poll_stages(&mut self, cx: &mut Context<'_>) -> Poll<Outcome> {
         loop {
+            if matches!(self.stage, Stage::HeldBack(_)) && self.second_stand_in().is_none() {
+                self.stage = self.pause_until(0);
+            }
             let proceeds = match &mut self.stage {
                 Stage::Deferred(barrier) => match ready!(barrier.poll(cx)) {
                     Ok(()) => self.route(),
@@ -324,6 +370,7 @@ impl RoutedRequest {
                     }
                     Ok(Answer::Replied(payload)) => return Poll::Ready(Outcome::Replied(payload)),
                     Ok(Answer::Acked(results)) => return Poll::Ready(Outcome::Acked(convert::local_results(results))),
+                    Ok(Answer::Moved { .. }) if self.is_diverted => self.proceed(Err(ApiError::owner_moved().into())),
                     Ok(Answer::Moved { owner }) => self.follow(&owner),
                     Ok(Answer::Refused(refusal)) => match convert::local_error(refusal) {
                         error if error.code == Code::OwnerMoved => self.proceed(Err(error.into())),
@@ -337,7 +384,7 @@ impl RoutedRequest {
                         self.proceed(Err(Failure { rejection: Some(Rejection::ConnectionLost), error }))
                     }
                 },
-                Stage::Paused(pause) => {
+                Stage::Paused(pause) | Stage::HeldBack(pause) => {
                     ready!(pause.poll(cx));
                     if self.redirects.is_wait_over(self.peers.now_ms(), self.peers.node.is_stopping()) {
                         return Poll::Ready(Outcome::nothing());
@@ -361,17 +408,24 @@ impl Pending for RoutedRequest {
         loop {
             let was_taking = self.watch.as_ref().is_some_and(LocalWatch::is_taking);
             if !was_taking && let Poll::Ready(outcome) = self.poll_stages(cx) {
-                self.watch = None;
+                (self.watch, self.second) = (None, None);
                 return Poll::Ready(outcome);
             }
-            let (Some(watch), Stage::Remote(_) | Stage::Paused(_)) = (&mut self.watch, &self.stage) else {
+            if !was_taking && let Poll::Ready(outcome) = self.poll_second(cx) {
+                // This cancels the pop at the owner.
+                (self.watch, self.second, self.stage) = (None, None, Stage::Paused(Deadline::default()));
+                return Poll::Ready(outcome);
+            }
+            let (Some(watch), Stage::Remote(_) | Stage::Paused(_) | Stage::HeldBack(_)) =
+                (&mut self.watch, &self.stage)
+            else {
                 return Poll::Pending;
             };
             match watch.poll(cx) {
                 Poll::Pending if was_taking && !watch.is_taking() => {}
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(outcome) => {
-                    self.watch = None;
+                    (self.watch, self.second) = (None, None);
                     let Stage::Remote(sent) = &self.stage else { return Poll::Ready(outcome) };
                     let held = HeldMessages::new(&self.peers, outcome, sent.link(), self.local_pop().key);
                     // This cancels the pop at the other node.

@@ -32,6 +32,7 @@ use queen_wire::{
 use super::{
     DEFAULT_PARTITION, Owner, PATH, Reporter, administer, convert,
     deferrals::Barrier,
+    detours::{self, Alarms},
     is_offer,
     link::SILENCE_TIMEOUT,
     pipe::{FRAME_UNITS, Pipe},
@@ -62,15 +63,16 @@ struct AcceptedLink {
     peers: Rc<Peers>,
     reporter: Rc<dyn Reporter>,
     connection: RefCell<Accepted<DeliveryClaim>>,
-    /// The tasks that wait for answers, by the request's number. Dropping a task cancels the request.
-    tasks: RefCell<HashMap<u32, Task<()>>>,
+    /// The tasks that wait for answers, by the request's number, and whether each is a worker's pop. Dropping a task cancels the request.
+    tasks: RefCell<HashMap<u32, (Task<()>, bool)>>,
     /// The pieces of partitions that have arrived so far.
     pieces: RefCell<Pieces>,
     /// Notified when there is something to send.
     wake: Notify,
     /// Whether the other node has declared that it runs without `QUEEN_USERS`.
     lacks_users: Cell<bool>,
-    /// The address that the other node has dialled.
+    /// The id of the other node, and the address that it has dialled.
+    dialer: Cell<String>,
     dialled: Cell<Option<String>>,
 }
 
@@ -94,6 +96,7 @@ async fn serve_link(peers: &Rc<Peers>, reporter: Rc<dyn Reporter>, stream: &mut 
         pieces: RefCell::default(),
         wake: Notify::default(),
         lacks_users: Cell::new(false),
+        dialer: Cell::default(),
         dialled: Cell::new(None),
     });
     let from = refusal_log::address_of(stream);
@@ -118,7 +121,14 @@ async fn serve_link(peers: &Rc<Peers>, reporter: Rc<dyn Reporter>, stream: &mut 
                     return Box::pin(relay::carry(peers, cluster, &mut pipe, to)).await;
                 }
                 peers.link_is_accepted();
-                poll_fn(|cx| link.poll(cx, &mut pipe, false)).await
+                let mut alarms = Alarms::new(peers, link.dialer.take());
+                poll_fn(|cx| {
+                    if alarms.has_new(cx) {
+                        link.turn_workers_away();
+                    }
+                    link.poll(cx, &mut pipe, false)
+                })
+                .await
             };
             select(pin!(served), pin!(until_withdrawn(cluster, &used))).await.factor_first().0
         }
@@ -208,6 +218,7 @@ impl AcceptedLink {
                         None => {}
                         Some(AcceptedEvent::Proved(peer)) => {
                             self.lacks_users.set(peer.lacks_users);
+                            self.dialer.set(peer.server_id);
                             self.dialled.set(peer.dialled);
                             is_authenticated = true;
                         }
@@ -234,29 +245,39 @@ impl AcceptedLink {
     }
 
     fn serve(self: &Rc<Self>, id: u32, request: Request) {
+        let is_workers = matches!(&request.ask, Ask::Pop(pop) if detours::may_be_workers(pop));
         match self.dispatch(request) {
             Ok(Dispatch::Deferred(barrier, request)) => {
-                self.spawn(id, async move |link| link.serve_deferred(id, *barrier, *request).await)
+                self.spawn(id, is_workers, async move |link| link.serve_deferred(id, *barrier, *request).await)
             }
-            Ok(Dispatch::Shard(asked, permit)) => self.spawn(id, async move |link| {
+            Ok(Dispatch::Shard(asked, permit)) => self.spawn(id, is_workers, async move |link| {
                 let reply = asked.await;
                 drop(permit);
                 link.finish(id, reply);
             }),
-            Ok(Dispatch::Task(answer)) => self.spawn(id, async move |link| link.answer(id, answer.await)),
+            Ok(Dispatch::Task(answer)) => self.spawn(id, false, async move |link| link.answer(id, answer.await)),
             Ok(Dispatch::Answer(answer)) => self.answer(id, answer),
             Err(error) => self.refuse(id, &error),
         }
     }
 
     /// Serves a request in a task, which is dropped if the peer cancels the request.
-    fn spawn(self: &Rc<Self>, id: u32, serve: impl AsyncFnOnce(&Self) + 'static) {
+    fn spawn(self: &Rc<Self>, id: u32, is_workers: bool, serve: impl AsyncFnOnce(&Self) + 'static) {
         let link = Rc::clone(self);
         let task = rt::spawn_local(async move {
             serve(&link).await;
             link.forget_task(id);
         });
-        self.tasks.borrow_mut().insert(id, task);
+        self.tasks.borrow_mut().insert(id, (task, is_workers));
+    }
+
+    /// The other node is quiet, so a call for one of its waiting workers would be lost. If it runs, it sends their pops again.
+    fn turn_workers_away(&self) {
+        let pops = Vec::from_iter(self.tasks.borrow_mut().extract_if(|_, (_, is_workers)| *is_workers));
+        for (id, task) in pops {
+            drop(task);
+            self.answer(id, refusal(&ApiError::owner_moved()));
+        }
     }
 
     /// Serves a deferred request once this node may serve its partition.
@@ -287,7 +308,7 @@ impl AcceptedLink {
     /// it.
     fn forget_task(&self, id: u32) {
         let task = self.tasks.borrow_mut().remove(&id);
-        if let Some(task) = task {
+        if let Some((task, _)) = task {
             task.detach();
         }
     }
@@ -335,6 +356,9 @@ impl AcceptedLink {
                 let asked = asked.map(OwnerReply::One);
                 return Ok(Dispatch::Shard(asked.map_err(|_| ApiError::piece_failed("the node is busy"))?, None));
             }
+            // The shard decides which of these it serves.
+            Owner::Remote(_)
+                if partition == Some(DEFAULT_PARTITION) && peers.stand_in(tenant, queue) == Some(Owner::Local) => {}
             // A pop that waits here without a partition would miss the messages that are pushed at the new owner.
             Owner::Remote(owner) if partition.is_some() || waits => {
                 return Ok(Dispatch::Answer(Answer::Moved { owner: owner.id.to_string() }));

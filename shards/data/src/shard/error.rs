@@ -161,7 +161,7 @@ codes! {
     EphemeralDisabled 503 "ephemeral_disabled" Some(5);
     /// The partition's owner changed during the request.
     OwnerMoved 503 "owner_moved" Some(1);
-    /// The broker that owns the partition could not be reached.
+    /// The broker that owns the partition could not be reached. With `"notSent":true`, the request has had no effect.
     EphemeralForwardFailed 503 "ephemeral_forward_failed" Some(1);
     /// The broker named in `member` did not respond, or runs an older release.
     MemberUnavailable 503 "member_unavailable" Some(1);
@@ -244,6 +244,8 @@ pub struct ApiError {
     pub message: String,
     /// Seconds for `Retry-After`, if a retry can help.
     retry_after_s: Option<u32>,
+    /// Whether a request that could not be forwarded has certainly not reached its owner.
+    pub(crate) is_not_sent: bool,
     /// Why a call has got no reply.
     pub(crate) reason: Option<NoReplyReason>,
     /// The error of a call's worker as JSON, and any [headers](crate::http::ephemeral) behind it.
@@ -252,7 +254,14 @@ pub struct ApiError {
 
 impl ApiError {
     pub(crate) fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), retry_after_s: code.retry_after_s(), reason: None, worker_error: None }
+        Self {
+            code,
+            message: message.into(),
+            retry_after_s: code.retry_after_s(),
+            is_not_sent: false,
+            reason: None,
+            worker_error: None,
+        }
     }
 
     /// Sets after how many seconds a retry can help.
@@ -337,6 +346,9 @@ impl ApiError {
     pub(crate) fn append_members(&self, out: &mut Vec<u8>) {
         member(out, "error").text(&self.message);
         member(out, "code").plain(self.code.word());
+        if self.is_not_sent {
+            member(out, "notSent").json(b"true");
+        }
         if let Some(reason) = self.reason {
             member(out, "reason").plain(reason.as_str());
         }

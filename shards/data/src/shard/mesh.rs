@@ -44,6 +44,12 @@ impl MeshLane {
         async { drop(asked.await) }
     }
 
+    /// Reports that this node has calls with deadlines.
+    pub(crate) fn note_deadlines(&self) -> impl Future<Output = ()> + use<> {
+        let asked = self.port.ask_parked(mesh_role_id(self.port.shards()), MeshAsk::HasDeadlines);
+        async { drop(asked.await) }
+    }
+
     /// Asks for the state of the mesh.
     pub(crate) async fn report(&self) -> Result<Report, ApiError> {
         let asked = self.port.ask(mesh_role_id(self.port.shards()), MeshAsk::Report);

@@ -167,7 +167,7 @@ impl Operation {
             }),
             Self::Charged(operation, charge, uncertain) => {
                 let outcome = ready!(operation.poll(cx));
-                charge.settle(|| matches!(&outcome, Outcome::Refused(error) if !uncertain.contains(&error.code)));
+                charge.settle(|| matches!(&outcome, Outcome::Refused(error) if error.is_not_sent || !uncertain.contains(&error.code)));
                 Poll::Ready(outcome)
             }
             Self::Ended(outcome) => Poll::Ready(outcome.take().expect("an operation is not polled after its result")),

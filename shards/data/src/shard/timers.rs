@@ -98,6 +98,9 @@ pub(crate) async fn run_sweep(shard: Rc<Shard>) {
         rt::sleep_until(due).await;
         shard.metrics.observe_lag(due.elapsed());
         shard.timeouts.wake_due(shard.now_ms());
+        if let (Some(kafka), Some(cluster)) = (&shard.node.kafka, &shard.node.cluster) {
+            kafka.hangs.tick(shard.now_ms(), cluster.member_ttl_ms);
+        }
         shard.node.record_sign_of_life(shard.id().into());
         sweeps = sweeps.wrapping_add(1);
         if sweeps.is_multiple_of(SWEEPS_PER_RETURN) {

@@ -23,9 +23,11 @@ pub enum Rejection {
     },
     /// There is no connection to the owner. Nothing was done.
     NotConnected {
-        /// Whether the first connection to this member is still being made.
+        /// Whether the first connection to this member is still being made, or the last one has just ended.
         is_connecting: bool,
     },
+    /// The owner is quiet, and its stand-in does not take the request yet. Nothing was done. The caller ends the retries.
+    NoStandIn,
     /// The connection was lost before the answer came. The request may have been served.
     ConnectionLost,
 }
@@ -78,6 +80,9 @@ impl Redirects {
 
     /// The request was rejected.
     pub fn reject(&mut self, now_ms: Millis, rejection: Rejection) -> Redirect {
+        if rejection == Rejection::NoStandIn {
+            return Redirect::Retry { at_ms: now_ms + self.back_off() };
+        }
         let first_ms = *self.rejected_first_ms.get_or_insert(now_ms);
         if rejection == (Rejection::Moved { names_owner: true }) && !std::mem::replace(&mut self.has_followed, true) {
             return Redirect::Follow;
@@ -87,13 +92,12 @@ impl Redirects {
                 // It did wait at an owner: this is another move.
                 self.pause_ms = PAUSE_MIN_MS;
             }
-            let at_ms = (now_ms + self.pause_ms).min(end_ms.max(now_ms));
-            self.pause_ms = (2 * self.pause_ms).min(PAUSE_MAX_MS);
+            let at_ms = (now_ms + self.back_off()).min(end_ms.max(now_ms));
             // Messages that were on their way on a lost connection are available again.
             return Redirect::Retry { at_ms };
         }
         let may_succeed = match rejection {
-            Rejection::Moved { .. } | Rejection::NotConnected { is_connecting: true } => true,
+            Rejection::Moved { .. } | Rejection::NotConnected { is_connecting: true } | Rejection::NoStandIn => true,
             // A second push would duplicate the first if that was stored.
             Rejection::NotConnected { is_connecting: false } | Rejection::ConnectionLost => false,
         };
@@ -102,6 +106,12 @@ impl Redirects {
         } else {
             Redirect::Fail
         }
+    }
+
+    fn back_off(&mut self) -> u64 {
+        let pause_ms = self.pause_ms;
+        self.pause_ms = (2 * pause_ms).min(PAUSE_MAX_MS);
+        pause_ms
     }
 }
 
@@ -131,6 +141,14 @@ mod tests {
             assert_eq!(redirects.reject(2_099, rejection), Redirect::Retry { at_ms: 2_104 });
             assert_eq!(redirects.reject(2_100, rejection), Redirect::Fail);
         }
+    }
+
+    #[test]
+    fn the_wait_for_a_stand_in_backs_off_and_leaves_the_time_for_a_move() {
+        let mut redirects = Redirects::new(0, None);
+        let retries = [0, 100, 3_000].map(|now_ms| redirects.reject(now_ms, Rejection::NoStandIn));
+        assert_eq!(retries, [5, 110, 3_020].map(|at_ms| Redirect::Retry { at_ms }));
+        assert_eq!(redirects.reject(4_000, MOVED), Redirect::Retry { at_ms: 4_005 });
     }
 
     #[test]

@@ -12,15 +12,7 @@ const PIECE_BYTES: usize = 200;
 
 fn members(ids: &[&str], epoch: u64) -> Members {
     let member = |id: &&str| Member::new(id, "http://127.0.0.1:1", epoch);
-    Members {
-        version: 1,
-        members: ids.iter().map(member).collect(),
-        me: "me".into(),
-        is_starting: false,
-        is_unlisted: false,
-        requires_users: false,
-        leaving: Vec::new(),
-    }
+    Members { version: 1, members: ids.iter().map(member).collect(), me: "me".into(), ..Members::default() }
 }
 
 /// A partition that is sent in this many pieces.

@@ -10,15 +10,7 @@ use queen_ids::{PartitionKey, TenantId};
 
 fn members(ids: &[&str]) -> Members {
     let member = |id: &&str| Member::new(id, "http://127.0.0.1:1", 1);
-    Members {
-        version: 1,
-        members: ids.iter().map(member).collect(),
-        me: "me".into(),
-        is_starting: false,
-        is_unlisted: false,
-        requires_users: false,
-        leaving: Vec::new(),
-    }
+    Members { version: 1, members: ids.iter().map(member).collect(), me: "me".into(), ..Members::default() }
 }
 
 fn key() -> PartitionKey {

@@ -14,7 +14,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use queen_testing::{seeds, short_or_long};
 use sim::{
     ledger::Ledger,
-    network::FAULTY_DELAYS_MS,
+    network::{FAULTY_DELAYS_MS, Port},
     world::{Bug, World},
 };
 
@@ -188,6 +188,38 @@ fn restarts_in_pairs_neither_lose_nor_reorder_messages() {
             assert_eq!(ledger.lost(), 0, "partition {partition} lost messages");
         }
     }
+}
+
+#[test]
+fn pauses_lost_packets_and_firewalls_within_the_ttl_move_no_partition() {
+    let mut alarms = 0;
+    for seed in seeds(2) {
+        let mut world = World::new(seed, NORMAL_DELAYS_MS, Bug::None);
+        let count = world.count();
+        for at_ms in (4_000..run_ms()).step_by(5_000) {
+            world.run_until(at_ms - 100);
+            world.network.with(0, |node, now_ms| node.note_deadlines(now_ms));
+            world.run_until(at_ms);
+            let (one, time_ms) = (world.below(count as u64) as usize, 200 + world.below(800));
+            let others = (0..count).filter(|&other| other != one);
+            match world.below(4) {
+                0 => world.network.pause(one, 2 * time_ms),
+                1 => others.for_each(|other| world.network.part(one, other)),
+                2 => others.for_each(|other| world.network.reject(other, one, &[Port::Mesh])),
+                _ => world.network.reject((one + 1) % count, one, &[Port::Mesh, Port::Http]),
+            }
+            world.run_until(at_ms + time_ms);
+            let known = Vec::from_iter((0..count).filter_map(|node| Some(world.network.node(node)?.members())));
+            assert!(known.iter().all(|known| known.members.len() == count), "seed {seed}");
+            alarms += known.iter().filter(|known| !known.quiet.is_empty()).count();
+            world.network.heal();
+        }
+        assert!(
+            recover(world).ledgers.iter().all(|ledger| !ledger.was_ever_split && ledger.lost() == 0),
+            "seed {seed}"
+        );
+    }
+    assert!(alarms > 0);
 }
 
 #[test]

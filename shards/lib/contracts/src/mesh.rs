@@ -57,6 +57,8 @@ pub enum MeshAsk {
     },
     /// To the mesh: whether this node has a user, a rule or a client quota.
     HasUsers(bool),
+    /// To the mesh: this node has calls with deadlines. That is repeated every second for as long as it holds.
+    HasDeadlines,
     /// To the mesh: send the members as soon as their version is not `seen`. That may be never; cancelling the request
     /// gets an answer at once. Answered by [`MeshAnswer::Members`].
     WatchMembers {

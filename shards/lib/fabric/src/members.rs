@@ -64,7 +64,7 @@ impl Member {
 
 /// The members at one moment, as one node sees them. The list is empty only if this node is leaving and there is no
 /// other.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
     /// Raised at every change on this node.
     pub version: u64,
@@ -81,6 +81,10 @@ pub struct Members {
     /// Some node has users, rules or client quotas. Those without `QUEEN_USERS` then count as leaving, and their clients are
     /// not served.
     pub requires_users: bool,
+    /// The ids of the members that no node has heard for a moment. They still own their partitions.
+    pub quiet: Vec<Arc<str>>,
+    /// The incarnations of former members whose processes are known to have ended.
+    pub dead_epochs: Vec<u64>,
 }
 
 impl Members {
@@ -105,6 +109,19 @@ impl Members {
         let key = key(tenant, queue, partition);
         let wanted = self.members.iter().filter(|member| wanted(member));
         wanted.max_by_key(|member| (xxh3_64_with_seed(&key, member.seed), &member.id))
+    }
+
+    /// Whether a member is quiet.
+    #[must_use]
+    pub fn is_quiet(&self, id: &str) -> bool {
+        self.quiet.iter().any(|quiet| **quiet == *id)
+    }
+
+    /// Whether both have the same members in the same states, whichever of them are quiet.
+    #[must_use]
+    pub fn places_like(&self, other: &Self) -> bool {
+        let flags = |of: &Self| (of.is_starting, of.is_unlisted, of.requires_users);
+        self.members == other.members && flags(self) == flags(other)
     }
 
     /// Whether a node is a member or is leaving.
@@ -141,10 +158,7 @@ mod tests {
             version: 1,
             members: ids.iter().map(|id| Member::new(id, "http://127.0.0.1:1", 1)).collect(),
             me: "queen-1".into(),
-            is_starting: false,
-            is_unlisted: false,
-            requires_users: false,
-            leaving: Vec::new(),
+            ..Members::default()
         }
     }
 

@@ -5,7 +5,8 @@
 //! takes them over. A write that is on its way by then is stopped by the fence.
 //!
 //! Leaders need no lease. They leave a broker as soon as the mesh has lost it and its heartbeat is overdue. Either alone
-//! may be a fault of the network.
+//! may be a fault of the network. If it is known to be dead, they leave it at once, and a moment later its row is removed. That
+//! frees its groups and its node id.
 
 use std::{borrow::Cow, fmt, ops::Range};
 
@@ -46,6 +47,11 @@ pub struct View {
     departed: Vec<(KafkaNode, u64)>,
     /// The ids of the brokers that still have their leases, but seem to be dead.
     pub suspects: Vec<i32>,
+    /// Those of them that may only hang, so that their clients notice nothing.
+    pub silent: Vec<i32>,
+    /// The brokers for Metadata. librdkafka gives up its requests to a broker that is missing, as it should if that is silent. But
+    /// it loses a second if one goes in the same response as its partitions, so the others stay for a while.
+    pub listed: Cluster,
 }
 
 impl View {
@@ -53,7 +59,9 @@ impl View {
     #[must_use]
     pub fn new(own: KafkaNode, is_clustered: bool) -> Self {
         Self {
-            cluster: Cluster::new(own, []),
+            cluster: Cluster::new(own.clone(), []),
+            listed: Cluster::new(own, []),
+            silent: Vec::new(),
             lease_ms: 0..if is_clustered { 0 } else { u64::MAX },
             fence: None,
             departed: Vec::new(),
@@ -132,6 +140,12 @@ pub struct Membership {
     /// The incarnations that the mesh hears, and those with a row that it no longer does.
     heard: Vec<i64>,
     lost: Vec<i64>,
+    /// The rows of dead brokers, each with the time at which it is to be removed.
+    dead: Vec<(NodeRow, u64)>,
+    /// The other brokers in the last answer, each with the end of its lease.
+    leases: Vec<(KafkaNode, u64)>,
+    /// Those that have gone before that, each with the time until which it is listed.
+    lingering: Vec<(KafkaNode, u64)>,
 }
 
 impl Membership {
@@ -141,13 +155,20 @@ impl Membership {
     /// The time between heartbeats for which a stopping broker waits.
     const AWAITED_PAUSE_MS: u64 = 100;
 
+    /// The time between the move of a dead broker's leaders and the removal of its row.
+    const REMOVAL_MS: u64 = 250;
+
+    /// The least time for which a broker is listed after it has stopped or died.
+    const LINGER_MS: u64 = 2_000;
+
     /// A broker that has not sent a heartbeat yet. `epoch` is that of its process in the mesh, or a random number.
     #[must_use]
     pub fn new(own: KafkaNode, epoch: u64, timing: Timing) -> Self {
         let incarnation = incarnation_of(epoch);
         let KafkaNode { id, address: Address { host, port }, .. } = own;
         let row = NodeRow { id, host, port, incarnation, fence: 0, lease_us: timing.ttl_ms.cast_signed() * 1000 };
-        Self { row, timing, view: None, duplicate_fences: Vec::new(), heard: Vec::new(), lost: Vec::new() }
+        let (duplicate_fences, heard, lost, dead, leases, lingering) = Default::default();
+        Self { row, timing, view: None, duplicate_fences, heard, lost, dead, leases, lingering }
     }
 
     /// Takes the epochs of the other brokers that the mesh hears now.
@@ -155,6 +176,30 @@ impl Membership {
         self.lost.append(&mut self.heard);
         self.heard.extend(epochs.iter().copied().map(incarnation_of));
         self.lost.retain(|incarnation| !self.heard.contains(incarnation));
+    }
+
+    /// Whether a row is that of one of these processes, which the mesh has found dead, and is not noted as such yet.
+    #[must_use]
+    pub fn seems_dead(&self, row: &NodeRow, dead_epochs: &[u64]) -> bool {
+        self.lost.contains(&row.incarnation)
+            && !self.is_dead(row)
+            && dead_epochs.iter().any(|&epoch| incarnation_of(epoch) == row.incarnation)
+    }
+
+    /// The Kafka port of such a broker refuses too.
+    pub fn note_dead(&mut self, row: &NodeRow, now_ms: u64) {
+        self.dead.push((row.clone(), now_ms + Self::REMOVAL_MS));
+    }
+
+    fn is_dead(&self, row: &NodeRow) -> bool {
+        self.dead.iter().any(|(dead, _)| dead.incarnation == row.incarnation)
+    }
+
+    /// The rows that the caller has to remove now. Each comes once: a broker that writes its row again is not dead.
+    pub fn take_dead(&mut self, now_ms: u64) -> Vec<NodeRow> {
+        let due = Vec::from_iter(self.dead.extract_if(.., |(_, at_ms)| *at_ms <= now_ms).map(|(row, _)| row));
+        self.lost.retain(|incarnation| due.iter().all(|row| row.incarnation != *incarnation));
+        due
     }
 
     /// In how long the heartbeat of a broker that the mesh has lost is overdue. A fence is the time of its heartbeat in
@@ -200,8 +245,16 @@ impl Membership {
         }
         departed.retain(|(node, _)| rows.iter().all(|row| row.id != node.id));
         self.lost.retain(|incarnation| rows.iter().any(|row| row.incarnation == *incarnation));
-        let suspects = rows.iter().filter(|row| self.overdue_in_ms(row) == Some(0)).map(|row| row.id).collect();
-        let view = View { cluster, lease_ms, fence: Some(own.fence), departed, suspects };
+        let is_silent = |row: &NodeRow| self.overdue_in_ms(row) == Some(0) && !self.is_dead(row);
+        let silent = Vec::from_iter(rows.iter().filter(|row| is_silent(row)).map(|row| row.id));
+        let suspects = rows.iter().filter(|row| is_silent(row) || self.is_dead(row)).map(|row| row.id).collect();
+        let others = rows.iter().filter(|row| row.id != own.id && !silent.contains(&row.id));
+        let leases = others.map(|row| (node(row), sent_ms + row.lease_us.unsigned_abs() / 1000)).collect();
+        let before = std::mem::replace(&mut self.leases, leases).into_iter().filter(|(_, end_ms)| now_ms < *end_ms);
+        self.lingering.extend(before.map(|(node, _)| (node, now_ms + Self::LINGER_MS)));
+        self.lingering.retain(|(node, until_ms)| now_ms < *until_ms && rows.iter().all(|row| row.id != node.id));
+        let listed = Cluster::new(node(own), self.leases.iter().chain(&self.lingering).map(|(node, _)| node.clone()));
+        let view = View { cluster, lease_ms, fence: Some(own.fence), departed, suspects, silent, listed };
         RegistryStatus::Member(self.view.insert(view).clone())
     }
 
@@ -215,6 +268,7 @@ impl Membership {
         rows.iter()
             .map(|row| row.lease_us.unsigned_abs() / 1000 + 1)
             .chain(overdue_ms)
+            .chain(self.dead.iter().map(|(_, at_ms)| at_ms.saturating_sub(sent_ms)))
             .chain(is_awaited.then_some(Self::AWAITED_PAUSE_MS))
             .fold(self.timing.heartbeat_ms, u64::min)
     }
@@ -264,6 +318,52 @@ mod tests {
             membership.pause_ms(&rows[..live], now_ms)
         });
         assert_eq!(pauses_ms, [1000, 100, 100, 1000]);
+    }
+
+    fn view_after(membership: &mut Membership, rows: &[NodeRow], now_ms: u64) -> View {
+        let RegistryStatus::Member(view) = membership.answered(rows, now_ms, now_ms) else { panic!("not a member") };
+        view
+    }
+
+    fn ids(cluster: &Cluster) -> Vec<i32> {
+        cluster.nodes().iter().map(|node| node.id).collect()
+    }
+
+    /// A broker, and the rows of itself and of the process 8, which its mesh has lost.
+    fn after_a_loss() -> (Membership, [NodeRow; 2]) {
+        let mut membership = membership();
+        let rows =
+            [membership.row.clone(), NodeRow { id: 2, incarnation: incarnation_of(8), ..membership.row.clone() }];
+        membership.note_peers(&[8]);
+        membership.answered(&rows, 0, 0);
+        assert!(!membership.seems_dead(&rows[1], &[8]), "the mesh still hears it");
+        membership.note_peers(&[]);
+        (membership, rows)
+    }
+
+    #[test]
+    fn a_dead_broker_loses_its_leaders_then_its_row_and_then_its_place_in_the_list() {
+        let (mut membership, rows) = after_a_loss();
+        assert!(membership.seems_dead(&rows[1], &[8]) && !membership.seems_dead(&rows[1], &[]));
+        membership.note_dead(&rows[1], 100);
+        let view = view_after(&mut membership, &rows, 100);
+        assert_eq!([&*view.leading(), &view.cluster, &view.listed].map(ids), [vec![1], vec![1, 2], vec![1, 2]]);
+        assert_eq!((membership.pause_ms(&rows, 100), membership.take_dead(349)), (250, Vec::new()));
+        assert_eq!(membership.take_dead(350), rows[1..]);
+        assert!(!membership.seems_dead(&rows[1], &[8]), "it is removed only once");
+        let listed = [350, 2349, 2350].map(|now_ms| ids(&view_after(&mut membership, &rows[..1], now_ms).listed));
+        assert_eq!(listed, [vec![1, 2], vec![1, 2], vec![1]]);
+    }
+
+    #[test]
+    fn a_broker_that_is_silent_or_has_expired_is_not_listed() {
+        let (mut membership, mut rows) = after_a_loss();
+        rows[0].fence = 1_500_000;
+        let view = view_after(&mut membership, &rows, 1500);
+        assert_eq!((ids(&view.listed), view.silent), (vec![1], vec![2]));
+        assert_eq!(ids(&view_after(&mut membership, &rows[..1], 2000).listed), [1]);
+        let (mut membership, rows) = after_a_loss();
+        assert_eq!(ids(&view_after(&mut membership, &rows[..1], 3000).listed), [1]);
     }
 
     #[test]

@@ -78,7 +78,7 @@ pub use offload_unsliced::offload_unsliced;
 pub use poll_set::PollSet;
 pub use port::{ReservedPort, reserve_port};
 pub use precise_timer::{PreciseTimer, monotonic_ns};
-pub use resolve::resolve;
+pub use resolve::{is_refusal, resolve};
 pub use ring_write::RingWrite;
 pub use sliced::{Stack, sliced, sliced_in_parts};
 pub use sole_descriptor::is_sole_descriptor;

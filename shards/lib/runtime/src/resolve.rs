@@ -7,9 +7,10 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
     task::{Poll, Waker},
     thread,
+    time::Duration,
 };
 
-use crate::net::TcpStream;
+use crate::{net::TcpStream, timeout};
 
 /// The addresses of a host. `host` may be an address itself. The system's resolver blocks, so it runs on a thread of
 /// its own, which ends with it.
@@ -53,7 +54,24 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     .await
 }
 
+/// Whether the error of a connection says that its host runs, and nothing listens at the port.
+#[must_use]
+pub fn is_refusal(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::ConnectionRefused | io::ErrorKind::ConnectionReset)
+}
+
 impl TcpStream {
+    /// Whether a port refuses connections within `time`, or closes them without a byte, as a proxy in front of a dead server does.
+    /// It is dialled twice, since a reset may end one connection to a server that runs.
+    pub async fn is_refused(host: &str, port: u16, time: Duration) -> bool {
+        let read = async || {
+            let mut stream = Self::connect_to(host, port).await?;
+            poll_fn(|cx| stream.poll_read(cx, &mut [0])).await
+        };
+        let refuses = async || read().await.map_or_else(|error| is_refusal(&error), |bytes| bytes == 0);
+        timeout(time, async { refuses().await && refuses().await }).await == Some(true)
+    }
+
     /// Connects to the first address of a host that accepts the connection.
     ///
     /// # Errors

@@ -35,6 +35,9 @@ use crate::{Action, Config, Connection, Node, Peer};
 /// How long it may take to resolve a peer's name and connect.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long a proxy in front of a dead peer's HTTP port may take to close a connection.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// How long a connection may be silent before the kernel probes the peer.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(5);
 
@@ -136,6 +139,7 @@ enum Problem {
     WrongSecret,
     UnconfiguredPeer,
     Unlisted,
+    Quiet,
     HintsDropped,
     Accepting,
     Serving,
@@ -208,6 +212,7 @@ impl Role {
                     let peer = self.node.borrow().peers()[peer].clone();
                     rt::spawn_local(Rc::clone(self).dial(peer)).detach();
                 }
+                Action::Probe { epoch, http_addr } => rt::spawn_local(Rc::clone(self).probe(epoch, http_addr)).detach(),
                 Action::Close(connection) => {
                     if let Some(socket) = self.sockets.borrow_mut().remove(&connection) {
                         socket.close();
@@ -297,18 +302,32 @@ impl Role {
     }
 
     fn publish_members(&self, members: Members) {
-        let ids: Vec<_> = members.members.iter().map(|member| &*member.id).collect();
-        tracing::info!(starting = members.is_starting, "members: {}", ids.join(", "));
-        if self.config.node.me.lacks_users && members.requires_users && !self.members.borrow().requires_users {
-            tracing::error!(
-                "refusing requests for ephemeral queues, because another broker has users or rules: \
-                 restart this one with QUEEN_USERS=true"
-            );
-        }
+        self.log_members(&self.members.borrow(), &members);
         let members = Arc::new(members);
         self.members.replace(Arc::clone(&members));
         for watcher in self.watchers.take() {
             self.port.answer(watcher, MeshAnswer::Members(Arc::clone(&members)));
+        }
+    }
+
+    fn log_members(&self, before: &Members, now: &Members) {
+        for dead in
+            before.members.iter().filter(|member| now.dead_epochs.contains(&member.epoch) && !now.is_there(&member.id))
+        {
+            tracing::warn!("broker {} is dead: its connections have ended, and its ports refuse all brokers", dead.id);
+        }
+        for id in now.quiet.iter().filter(|id| !before.is_quiet(id)) {
+            self.warn(Problem::Quiet, || tracing::warn!("broker {id} is quiet; calls with a deadline go around it"));
+        }
+        if now.version == before.version || !now.places_like(before) {
+            let ids: Vec<_> = now.members.iter().map(|member| &*member.id).collect();
+            tracing::info!(starting = now.is_starting, "members: {}", ids.join(", "));
+        }
+        if self.config.node.me.lacks_users && now.requires_users && !before.requires_users {
+            tracing::error!(
+                "refusing requests for ephemeral queues, because another broker has users or rules: \
+                 restart this one with QUEEN_USERS=true"
+            );
         }
     }
 
@@ -373,6 +392,7 @@ impl Role {
     async fn dial(self: Rc<Self>, to: Peer) {
         let connected = timeout(DIAL_TIMEOUT, TcpStream::connect_to(&to.host, to.port)).await;
         let Some(peer) = self.node.borrow().dialling(&to) else { return };
+        let is_refused = matches!(&connected, Some(Err(error)) if rt::is_refusal(error));
         let outcome = match connected {
             Some(outcome) => outcome.and_then(|stream| self.adopt(stream)).map_err(|error| error.to_string()),
             None => Err(format!("no answer within {} s", DIAL_TIMEOUT.as_secs())),
@@ -383,9 +403,19 @@ impl Role {
                 if self.logged.borrow_mut().insert(to.clone(), PeerState::Unreachable).is_none() {
                     tracing::warn!("cannot connect to peer {to}: {error}; dialling it again until it answers");
                 }
-                self.node.borrow_mut().dial_failed(peer, self.now_ms());
+                self.node.borrow_mut().dial_failed(peer, is_refused, self.now_ms());
             }
         }
+        self.act();
+    }
+
+    async fn probe(self: Rc<Self>, epoch: u64, http_addr: String) {
+        let address = http_addr.split_once("://").and_then(|(_, authority)| authority.rsplit_once(':'));
+        let is_refused = match address.map(|(host, port)| (host.trim_matches(['[', ']']), port.parse())) {
+            Some((host, Ok(port))) => TcpStream::is_refused(host, port, PROBE_TIMEOUT).await,
+            _ => false,
+        };
+        self.node.borrow_mut().probed(epoch, is_refused, self.now_ms());
         self.act();
     }
 
@@ -476,6 +506,11 @@ impl Role {
             }
             MeshAsk::HasUsers(has_users) => {
                 self.node.borrow_mut().set_has_users(has_users, self.now_ms());
+                self.act();
+                MeshAnswer::Done
+            }
+            MeshAsk::HasDeadlines => {
+                self.node.borrow_mut().note_deadlines(self.now_ms());
                 self.act();
                 MeshAnswer::Done
             }

@@ -1,5 +1,5 @@
-//! Mesh nodes in virtual time, on a simulated network. It delays data, drops connections, and can block either
-//! direction between two nodes.
+//! Mesh nodes in virtual time, on a simulated network. It delays data, drops connections, can block or reject either
+//! direction between two nodes, and can pause a node.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -36,6 +36,20 @@ enum Event {
     Closed { connection: Connection, at_listener: bool },
     /// A node's `advance` is due.
     Advance { node: usize, incarnation: u64 },
+    /// A dial to the HTTP port of the process with this epoch ends.
+    Probed { from: usize, incarnation: u64, epoch: u64 },
+}
+
+/// A port of a node.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Port {
+    Mesh,
+    Http,
+}
+
+/// The node and the incarnation of an epoch.
+fn process_of(epoch: u64) -> (usize, u64) {
+    ((epoch & 0xff) as usize, epoch >> 8)
 }
 
 /// A connection.
@@ -81,6 +95,10 @@ pub struct Network {
     next_connection: Connection,
     /// The blocked directions: sender and receiver.
     parted: BTreeSet<(usize, usize)>,
+    /// The dialers and listeners between which a firewall refuses connections to a port.
+    rejected: BTreeSet<(usize, usize, Port)>,
+    /// Until when each node is paused.
+    paused_until_ms: Vec<u64>,
     /// How long data takes to arrive: usually up to the first number, and in one of twenty cases up to the second. If
     /// the second is 0, always up to the first.
     delays_ms: (u64, u64),
@@ -107,6 +125,8 @@ impl Network {
             wires: BTreeMap::new(),
             next_connection: 1,
             parted: BTreeSet::new(),
+            rejected: BTreeSet::new(),
+            paused_until_ms: vec![0; count],
             delays_ms,
             advances_ms: vec![0; count],
             heard: BTreeMap::new(),
@@ -145,6 +165,41 @@ impl Network {
     /// Unblocks all directions.
     pub fn heal(&mut self) {
         self.parted.clear();
+        self.rejected.clear();
+    }
+
+    /// A firewall resets the connections that one node has dialled to the other, and refuses new ones to these ports.
+    pub fn reject(&mut self, dialer: usize, listener: usize, ports: &[Port]) {
+        self.rejected.extend(ports.iter().map(|&port| (dialer, listener, port)));
+        let between = self.wires.iter().filter(|(_, wire)| wire.ends.map(|(node, _)| node) == [dialer, listener]);
+        for connection in Vec::from_iter(between.map(|(&connection, _)| connection)) {
+            self.plan_close(connection, false);
+            self.plan_close(connection, true);
+        }
+    }
+
+    /// Stops a node for a while. When it wakes, its timer fires before it reads anything.
+    pub fn pause(&mut self, node: usize, time_ms: u64) {
+        if !self.is_paused(node) {
+            self.paused_until_ms[node] = self.now_ms + time_ms;
+            self.plan(time_ms, Event::Advance { node, incarnation: self.incarnations[node] });
+        }
+    }
+
+    /// Whether a node is paused.
+    pub fn is_paused(&self, node: usize) -> bool {
+        self.now_ms < self.paused_until_ms[node]
+    }
+
+    /// The nodes that have to run for an event.
+    fn actors(&self, event: &Event) -> Vec<usize> {
+        match *event {
+            Event::Dialled { from, to, .. } => vec![from, to],
+            Event::Advance { node, .. } | Event::Probed { from: node, .. } => vec![node],
+            Event::Arrived { connection, to_listener: end } | Event::Closed { connection, at_listener: end } => {
+                Vec::from_iter(self.wires.get(&connection).map(|wire| wire.ends[usize::from(end)].0))
+            }
+        }
     }
 
     /// A firewall forgets the connections that one node has dialled to the other. From now on it drops all their
@@ -161,10 +216,12 @@ impl Network {
         self.delays_ms = delays_ms;
     }
 
-    /// Calls `act` with a node if it is running, and carries out its actions.
+    /// Calls `act` with a node if it is running and not paused, and carries out its actions.
     pub fn with(&mut self, node: usize, act: impl FnOnce(&mut Node, u64)) {
         let now_ms = self.now_ms;
-        if let Some(state) = &mut self.nodes[node] {
+        if !self.is_paused(node)
+            && let Some(state) = &mut self.nodes[node]
+        {
             act(state, now_ms);
             self.carry_out_actions(node);
         }
@@ -178,7 +235,7 @@ impl Network {
     /// Starts a node.
     pub fn start(&mut self, node: usize) {
         self.incarnations[node] += 1;
-        self.advances_ms[node] = 0;
+        (self.advances_ms[node], self.paused_until_ms[node]) = (0, 0);
         // Each incarnation has another address, because a peer is dialled by its name.
         let me = Identity {
             server_id: format!("node-{node}"),
@@ -227,6 +284,7 @@ impl Network {
     /// Crashes a node. Its peers learn after a delay that its connections are closed.
     pub fn crash(&mut self, node: usize) {
         self.nodes[node] = None;
+        self.paused_until_ms[node] = 0;
         let incarnation = self.incarnations[node];
         let ended: Vec<_> =
             self.wires.iter().filter(|(_, wire)| wire.ends.contains(&(node, incarnation))).map(|(&id, _)| id).collect();
@@ -267,7 +325,20 @@ impl Network {
                 Action::Deliver(delivered) => {
                     *self.heard.entry((node, delivered.from.to_string())).or_default() += 1;
                 }
-                Action::Members(_) | Action::DuplicateServerId(_) => {}
+                Action::Probe { epoch, .. } => {
+                    let delay_ms = self.delay();
+                    self.plan(delay_ms, Event::Probed { from: node, incarnation, epoch });
+                }
+                Action::Members(members) => {
+                    for process in members.dead_epochs.into_iter().map(process_of) {
+                        assert!(
+                            !self.is_running(process),
+                            "seed {}: node {node} takes {process:?} for dead",
+                            self.seed
+                        );
+                    }
+                }
+                Action::DuplicateServerId(_) => {}
                 // An older node may have another secret than its peer.
                 Action::WrongSecret(_) if self.older.contains(&node) => {}
                 Action::UnconfiguredPeer(_) if self.lists[node].len() + 1 < self.count() => {}
@@ -350,6 +421,14 @@ impl Network {
                     self.carry_out_actions(node);
                 }
             }
+            Event::Probed { from, incarnation, epoch } => {
+                let to = process_of(epoch).0;
+                let is_closed = !self.is_running(process_of(epoch)) || self.rejected.contains(&(from, to, Port::Http));
+                let is_refused = is_closed && !self.is_blocked(from, to) && !self.is_blocked(to, from);
+                if self.is_running((from, incarnation)) {
+                    self.with(from, |node, now_ms| node.probed(epoch, is_refused, now_ms));
+                }
+            }
             Event::Dialled { from, incarnation, to, began_ms } => self.dialled(from, incarnation, to, began_ms),
             Event::Arrived { connection, to_listener } => {
                 let Some(wire) = self.wires.get_mut(&connection) else { return };
@@ -390,8 +469,8 @@ impl Network {
             }
         }
         let is_late = now_ms >= began_ms + DIAL_RETRIES_MS[2];
-        if is_late || self.nodes[to].is_none() {
-            self.nodes[from].as_mut().expect("a running node").dial_failed(peer, now_ms);
+        if is_late || self.nodes[to].is_none() || self.rejected.contains(&(from, to, Port::Mesh)) {
+            self.nodes[from].as_mut().expect("a running node").dial_failed(peer, !is_late, now_ms);
             return self.carry_out_actions(from);
         }
         let connection = self.next_connection;
@@ -417,7 +496,10 @@ impl Network {
         while self.next_ms().is_some_and(|at_ms| at_ms <= end_ms) {
             let ((at_ms, _), event) = self.events.pop_first().expect("just seen");
             self.now_ms = self.now_ms.max(at_ms);
-            self.handle(event);
+            match self.actors(&event).into_iter().map(|node| self.paused_until_ms[node]).max() {
+                Some(until_ms) if until_ms > self.now_ms => self.plan(until_ms - self.now_ms, event),
+                _ => self.handle(event),
+            }
         }
         self.now_ms = end_ms;
     }

@@ -9,8 +9,15 @@ use super::{
     },
 };
 
-const MEMBERS: &[Entry] =
-    &[always("error", Text, "What is wrong, for people."), always("code", Text, "The same for programs.")];
+const MEMBERS: &[Entry] = &[
+    always("error", Text, "What is wrong, for people."),
+    always("code", Text, "The same for programs."),
+    maybe(
+        "notSent",
+        Is(true),
+        "With `ephemeral_forward_failed`: the request has not reached its owner, and can be repeated.",
+    ),
+];
 
 const HINT: Entry = maybe("hint", Text, "What was probably meant.");
 

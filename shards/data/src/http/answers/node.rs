@@ -139,8 +139,13 @@ const MESH: Kind = shape(
         always("connected", Count, "The number of those that it is connected to."),
         always("authenticated", Boolean, "Whether peers need the secret."),
         always("starting", Boolean, "Whether it has yet to hear from its peers, and serves no partitions."),
-        always("membersVersion", Count, "Rises with each change of `members`."),
+        always("membersVersion", Count, "Rises with each change of `members` or `quiet`."),
         always("members", List(&MEMBER), "The members, with this broker."),
+        always(
+            "quiet",
+            List(&Text),
+            "The ids of those that calls with a deadline go around, because no broker hears them.",
+        ),
     ],
 );
 

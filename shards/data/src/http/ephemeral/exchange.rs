@@ -6,7 +6,6 @@
 use std::rc::Rc;
 
 use queen_coop as coop;
-use queen_ephemeral::inbox::{self, GeneratedName};
 use queen_wire::body::{ExchangeBody, Span, parse_exchange};
 
 use super::{
@@ -38,20 +37,17 @@ impl Edge {
             Ok(AckRoute::Forwarded(operation)) => Part::Waiting(operation),
             Err(error) => part(Err(error)),
         });
-        // A late reply has to be screened before the pop delivers the next request with that inbox.
         let mut is_reply_under_way = false;
         let pushes = body.pushes.map(|pushes| {
             let mut publications = Publications::default();
             let push = |push: queen_wire::body::ExchangePush<'_>| {
                 coop::pausable(|| coop::spend(1));
-                let name = &push.push.queue;
-                let may_be_guarded =
-                    self.users.is_some() && inbox::is_inbox(name) && GeneratedName::parse(name).is_none();
+                let may_be_screened = self.may_be_screened(&push.push.queue);
                 call.guard.checklist.restart(Route::Push.row().rights);
                 match self.start_push(call, push.push, &spans[push.spans], &mut publications) {
                     Ok(PushProgress::Done(messages)) => Part::Done(Outcome::Pushed(messages)),
                     Ok(PushProgress::Forwarded(operation)) => {
-                        is_reply_under_way |= may_be_guarded;
+                        is_reply_under_way |= may_be_screened;
                         Part::Waiting(operation)
                     }
                     Err(error) => Part::Done(Outcome::Refused(error)),

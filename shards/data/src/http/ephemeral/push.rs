@@ -154,8 +154,8 @@ impl Edge {
         }
         // The request is in a buffer that connections share, so its payloads are copied for the owner.
         let ask = PushAsk { purpose, ..coop::pausable(|| PushAsk::copy(key(), partition.to_string(), payloads)) };
-        if is_checked_reply {
-            return Ok(PushProgress::Forwarded(self.forward_reply(call.guard.clone(), ask)));
+        if is_checked_reply || is_reply && owner != Owner::Local {
+            return self.route_reply(call, &owner, ask).map(PushProgress::Forwarded);
         }
         call.guard.checklist.require_all()?;
         if is_large

@@ -10,10 +10,11 @@
 use std::rc::Rc;
 
 use queen_auth::{Operation::Read, Resource::Topic};
-use queen_ephemeral::inbox;
+use queen_ephemeral::inbox::{self, GeneratedName};
 
 use crate::{
-    http::handler::{ApiError, Code, Edge, Guard, Right},
+    http::handler::{ApiError, Call, Code, Edge, Guard, Right},
+    peers::Owner,
     shard::{
         pending::{Operation, Outcome},
         protocol::PushAsk,
@@ -44,8 +45,31 @@ impl Edge {
         other.map_or(Ok(()), |queue| Err(ApiError::new(Code::Forbidden, queue)))
     }
 
+    /// Sends a reply to the owner of its inbox.
+    pub(super) fn route_reply(
+        self: &Rc<Self>,
+        call: &Call<'_>,
+        owner: &Owner,
+        reply: PushAsk,
+    ) -> Result<Operation, ApiError> {
+        let send = |reply| {
+            if call.guard.has_limits() {
+                return Ok(self.forward_reply(call.guard.clone(), reply));
+            }
+            call.guard.checklist.require_all()?;
+            self.route_push(owner.clone(), Box::new(reply))
+        };
+        if self.may_be_screened(&reply.key.queue) { send(reply) } else { self.send_reply(owner, reply, send) }
+    }
+
+    /// Whether a push is a reply that may be late, and meet another user's inbox of the same name. It has to be screened before
+    /// its worker gets the next request with that inbox.
+    pub(super) fn may_be_screened(&self, queue: &str) -> bool {
+        self.users.is_some() && inbox::is_inbox(queue) && GeneratedName::parse(queue).is_none()
+    }
+
     /// Sends a reply to an inbox elsewhere, if the caller may.
-    pub(super) fn forward_reply(self: &Rc<Self>, guard: Guard, reply: PushAsk) -> Operation {
+    fn forward_reply(self: &Rc<Self>, guard: Guard, reply: PushAsk) -> Operation {
         let edge = Rc::clone(self);
         let send = async move |push: PushAsk| {
             let owner = edge.owner_of(push.key.tenant, &push.key.queue, &push.partition);

@@ -107,6 +107,8 @@ fn append_mesh(body: &mut Vec<u8>, mesh: &Report, broken: &BrokenLinks) {
         member(body, "epoch").plain(format!("{:016x}", node.epoch));
         member(body, "linkError").or_null(broken.error_of(&node.id).as_deref(), Value::text);
     });
+    member(body, "quiet")
+        .json(&serde_json::to_vec(&Vec::from_iter(members.quiet.iter().map(|id| &**id))).expect("strings"));
 }
 
 /// Appends a role. For a data shard, `shard` has its number and its counters.

@@ -128,6 +128,10 @@ impl Host for ShardHost {
         others::heard(&self.shard).iter().map(|member| member.epoch).collect()
     }
 
+    fn dead_epochs(&self) -> Vec<u64> {
+        self.shard.mesh.members().as_ref().map(|members| members.dead_epochs.clone()).unwrap_or_default()
+    }
+
     async fn until_peers_change(&self) {
         self.shard.changes.until_members_change().await;
     }

@@ -281,7 +281,7 @@ impl World {
     /// Adopts the mesh's list of members if it has changed.
     fn update_members(&mut self, node: usize) {
         let (Some(state), Some(broker)) = (self.network.node(node), &mut self.brokers[node]) else { return };
-        if broker.members.as_ref().is_some_and(|known| known.version == state.members().version) {
+        if broker.members.as_ref().is_some_and(|known| known.places_like(state.members())) {
             return;
         }
         let (members, now_ms) = (state.members().clone(), self.now_ms);

@@ -58,9 +58,10 @@ impl ExtraAddresses {
         })
     }
 
-    pub(super) async fn remove(&self, storage: &impl Storage) -> Result<(), Refusal> {
-        for Registered { cluster, own, .. } in &self.0 {
-            storage.remove_node(cluster, own.clone()).await?;
+    /// Removes those of the broker that has this row in the real cluster.
+    pub(super) async fn remove(&self, storage: &impl Storage, row: &NodeRow) -> Result<(), Refusal> {
+        for Registered { cluster, .. } in &self.0 {
+            storage.remove_node(cluster, row.clone()).await?;
         }
         Ok(())
     }

@@ -26,6 +26,7 @@ use super::{
     checklist::Checklist,
     deliveries::Deliveries,
     handlers::{IdleFetch, ProducerState, SaslState},
+    hangs::Awareness,
     share_sessions::OpenedSessions,
     storage::{Credential, Storage},
     throttle::Throttle,
@@ -60,6 +61,7 @@ pub(super) struct Client<'k, H: Host> {
     pub(super) throttle: Throttle,
     /// Whether its connection ends once the requests that have arrived are answered.
     pub(super) is_leaving: Cell<bool>,
+    pub(super) awareness: Awareness,
     /// What its running request waits for, and the first topic that this has found. Both are for the list of slow requests.
     pub(super) wait: Cell<Wait>,
     pub(super) topic: Cell<Option<Arc<str>>>,
@@ -105,6 +107,7 @@ impl<'k, H: Host> Client<'k, H> {
             deliveries: Deliveries::new(),
             throttle: Throttle::default(),
             is_leaving: Cell::new(false),
+            awareness: Awareness::new(kafka.host.now_ms()),
             wait: Cell::new(Wait::For(Cause::Store)),
             topic: Cell::new(None),
             unknown_topics: UnknownTopics::default(),

@@ -64,6 +64,11 @@ pub trait Host: 'static {
         Vec::new()
     }
 
+    /// Those of the nodes that it has found dead.
+    fn dead_epochs(&self) -> Vec<u64> {
+        Vec::new()
+    }
+
     /// Returns when those may have changed. Only one task of a shard waits for that.
     async fn until_peers_change(&self) {
         std::future::pending().await

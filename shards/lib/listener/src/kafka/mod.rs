@@ -21,6 +21,7 @@ mod departure;
 mod first_contact;
 mod groups;
 mod handlers;
+mod hangs;
 mod host;
 mod logins;
 mod observation;

@@ -28,6 +28,9 @@ const DEPARTURE_INTERVAL: Duration = Duration::from_millis(50);
 /// second has not, and the third shows that the answer to the second has arrived.
 const DEPARTURE_HEARTBEATS: usize = 3;
 
+/// How long the Kafka port of a dead broker may take to refuse a connection.
+const REFUSAL_TIMEOUT: Duration = Duration::from_millis(200);
+
 /// What the heartbeats have met, for the log.
 struct Contact {
     /// Until when it is no fault to be without a lease: at the start, and while an older row has to expire.
@@ -61,15 +64,28 @@ impl<H: Host> Kafka<H> {
         departure.set_member(true);
         select(pin!(self.closing.wait()), pin!(serving)).await;
         departure.set_member(false);
-        let leave = async {
-            self.storage().remove_node(&self.config.cluster_id, row).await?;
-            extra.remove(self.storage()).await
-        };
-        if !matches!(rt::timeout(LEAVE_TIMEOUT, leave).await, Some(Ok(()))) {
+        if !matches!(rt::timeout(LEAVE_TIMEOUT, self.remove(&row, &extra)).await, Some(Ok(()))) {
             tracing::warn!(
                 target: LOG_TARGET,
                 "could not leave the Kafka registry; other brokers take over after QUEEN_KAFKA_CLUSTER_TTL_MS"
             );
+        }
+    }
+
+    async fn remove(&self, row: &NodeRow, extra: &ExtraAddresses) -> Result<(), Refusal> {
+        self.storage().remove_node(&self.config.cluster_id, row.clone()).await?;
+        extra.remove(self.storage(), row).await
+    }
+
+    /// Notes the brokers that the mesh has found dead, if their Kafka ports refuse too.
+    async fn find_dead(&self, membership: &mut Membership, rows: &[NodeRow]) {
+        let epochs = self.host.dead_epochs();
+        for row in rows {
+            if membership.seems_dead(row, &epochs)
+                && rt::TcpStream::is_refused(&row.host, row.port, REFUSAL_TIMEOUT).await
+            {
+                membership.note_dead(row, self.host.now_ms());
+            }
         }
     }
 
@@ -108,15 +124,19 @@ impl<H: Host> Kafka<H> {
         loop {
             membership.row.fence = membership.row.fence.max(self.shared().fence_seen.load(Ordering::Relaxed));
             // These must not cost the lease. If they fail, the real heartbeat tells why.
+            for dead in membership.take_dead(self.host.now_ms()) {
+                rt::timeout(Duration::from_millis(timing.heartbeat_ms), self.remove(&dead, extra)).await;
+            }
             rt::timeout(Duration::from_millis(timing.heartbeat_ms), extra.renew(self.storage())).await;
             let sent_ms = self.host.now_ms();
             let renewed = self.storage().renew_node(&self.config.cluster_id, membership.row.clone()).await;
             contact.borrow_mut().refusal = renewed.as_ref().err().cloned();
             let rows = renewed.unwrap_or_default();
             membership.note_peers(&self.host.peer_epochs());
+            self.find_dead(membership, &rows).await;
             match membership.answered(&rows, sent_ms, self.host.now_ms()) {
                 RegistryStatus::Member(mut view) => {
-                    view.cluster = extra.add_to(view.cluster);
+                    (view.cluster, view.listed) = (extra.add_to(view.cluster), extra.add_to(view.listed));
                     self.publish(view);
                 }
                 RegistryStatus::Waiting if rows.is_empty() => {}
@@ -155,9 +175,14 @@ impl<H: Host> Kafka<H> {
             self.warn_of_missing_listeners(&view);
         }
         for id in view.suspects.iter().filter(|id| !self.view().suspects.contains(id)) {
-            tracing::warn!(target: LOG_TARGET, "Kafka node {id} is silent; its partitions get other leaders");
+            let state = if view.silent.contains(id) { "silent" } else { "dead" };
+            tracing::warn!(target: LOG_TARGET, "Kafka node {id} is {state}; its partitions get other leaders");
         }
+        let has_hang = view.silent.iter().any(|id| !self.view().suspects.contains(id));
         self.shared().view.store(Arc::new(view));
+        if has_hang {
+            self.shared().hangs.notice(self.host.now_ms());
+        }
     }
 
     fn warn_of_missing_listeners(&self, view: &View) {

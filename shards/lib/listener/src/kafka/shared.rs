@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 use queen_fabric::budget::Pool;
 use queen_kafka::registry::{Duplicate, View};
 
-use super::{KafkaConfig, departure::Departure, groups::GroupUsage, share_sessions::ShareSessions};
+use super::{KafkaConfig, departure::Departure, groups::GroupUsage, hangs::Hangs, share_sessions::ShareSessions};
 use crate::net::requests::Turns;
 
 const GROUP_REQUESTS_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -46,6 +46,8 @@ pub struct KafkaShared {
     pub duplicate: OnceLock<Duplicate>,
     /// Takes this broker out of the registry when the node stops.
     pub departure: Departure,
+    /// When another broker or this one has hung.
+    pub hangs: Hangs,
 }
 
 impl KafkaShared {
@@ -69,6 +71,7 @@ impl KafkaShared {
             has_hinted_at_width: AtomicBool::new(false),
             duplicate: OnceLock::new(),
             departure: Departure::default(),
+            hangs: Hangs::default(),
         }
     }
 

@@ -281,6 +281,14 @@ impl<T> Dialing<T> {
         self.requests.len()
     }
 
+    /// The tokens of the requests whose answers are awaited.
+    pub fn tokens(&self) -> impl Iterator<Item = &T> {
+        self.requests.values().filter_map(|state| match state {
+            State::Waiting { token, .. } => Some(token),
+            State::Cancelled | State::Claimed => None,
+        })
+    }
+
     /// Bytes that wait to be sent.
     #[must_use]
     pub fn waiting_bytes(&self) -> usize {

@@ -364,6 +364,9 @@ impl<'c, H: Host> Connection<'c, H> {
                 timing.starts(self.client, &frame);
             }
             self.is_altering_credentials |= frame.starts_with(&Api::AlterUserScramCredentials.key().to_be_bytes());
+            if is_produce && self.client.kafka.shared().hangs.has_just_woken(now_ms) {
+                self.client.awareness.has_given_up.set(self.stream.has_ended_now());
+            }
             self.client.has_dialled(self.stream.server_name());
             self.current = Some((Box::pin(handlers::handle(self.client, frame)), frame_bytes, start));
             self.active_ms = Some(now_ms);

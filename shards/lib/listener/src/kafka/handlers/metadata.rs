@@ -51,6 +51,7 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Re
     // One topic at a time is built before it is encoded.
     let _memory = call.reserve_bytes(bytes + widest * PARTITION_BYTES).await?;
     let cluster_authorized_operations = call.cluster_operations(request.include_cluster_authorized_operations).await;
+    call.client.awareness.note_metadata(call.kafka.host.now_ms());
     let view = call.kafka.view();
     let cluster = &*view.leading();
     let mut topics = MetadataTopics::with_capacity(call.version, bytes);
@@ -71,8 +72,7 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Re
         pacing::next_part().await;
     }
     // A response without brokers is no statement about topics. Clients keep what they know, and ask again.
-    let nodes = if matches!(found, Found::All(Listed { is_unknown: true, .. })) { &[] } else { view.cluster.nodes() };
-    // Suspects stay in the list. librdkafka loses a second if a broker goes in the same response as its partitions.
+    let nodes = if matches!(found, Found::All(Listed { is_unknown: true, .. })) { &[] } else { view.listed.nodes() };
     let brokers = nodes.iter().filter_map(|node| {
         let address = call.client.address_of(node)?;
         Some(Broker { node_id: node.id, host: address.host.as_str().into(), port: address.port.into(), rack: None })

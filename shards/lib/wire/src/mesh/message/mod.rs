@@ -9,7 +9,7 @@ mod view;
 use queen_ids::TenantId;
 use serde::{Deserialize, Serialize};
 
-pub use self::view::{HeardPeer, View};
+pub use self::view::{HeardPeer, View, Watch};
 use self::{gather::read_batch, view::VIEW_BYTES_MAX};
 
 /// The maximum number of places in one frame. With the longest possible names, they take some 10 MiB.

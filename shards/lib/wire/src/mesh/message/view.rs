@@ -14,6 +14,21 @@ pub struct View {
     pub is_complete: bool,
     /// Most of the sender's peers do not connect to it, so it serves no partitions.
     pub is_unlisted: bool,
+    /// `None` from a release that leaves all failures to the TTL.
+    pub watch: Option<Watch>,
+}
+
+/// What the sender of a [`View`] has noticed of its peers, which it names by their incarnations.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Watch {
+    /// Those whose connections have ended, and whose ports refuse new ones.
+    pub refusing: Vec<u64>,
+    /// Those that have promised frequent heartbeats, and send none.
+    pub quiet: Vec<u64>,
+    /// The sender has calls with deadlines, and asks for frequent heartbeats.
+    pub has_deadlines: bool,
+    /// It promises them itself.
+    pub beats_fast: bool,
 }
 
 /// A peer in a [`View`].

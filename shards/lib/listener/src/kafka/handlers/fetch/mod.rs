@@ -95,7 +95,8 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>, quota
     let (deadline, named) = (Instant::now() + wait, count_parts(&request));
     let positions_hash = pacing::sliced(named, || positions_hash(&request)).await;
     let reads_committed = reads_committed(request.isolation_level);
-    let mut idle = IdleFetch::take(call, reads_committed).filter(|_| !wait.is_zero());
+    let is_refused = call.client.has_missed_a_hang();
+    let mut idle = IdleFetch::take(call, reads_committed).filter(|_| !wait.is_zero() && !is_refused);
     if let Some(idle) = idle.take_if(|idle| positions_hash.is_some() && idle.positions_hash == positions_hash)
         && !has_changed(call, &idle.seen, deadline).await
     {
@@ -112,6 +113,11 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>, quota
     let mut round = match idle.filter(|idle| only_waits && session_id != 0 && idle.session_id == session_id) {
         // A round without results reports no partition.
         Some(idle) if !has_changed(call, &idle.seen, deadline).await => Round { seen: idle.seen, ..Round::default() },
+        _ if is_refused => {
+            let refusals =
+                set.topics.iter().flat_map(|topic| &topic.partitions).map(|_| Err(ErrorCode::NOT_LEADER_OR_FOLLOWER));
+            Round { results: pacing::collect(refusals).await, is_final: true, ..Round::default() }
+        }
         _ => gather(call, &set, reads_committed, min_bytes..=max_bytes, deadline).await,
     };
     let charge = round.fit_to_budget(call).await;

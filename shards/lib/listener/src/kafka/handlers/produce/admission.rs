@@ -4,6 +4,7 @@ use std::mem;
 
 use queen_auth::{Flow, Resource};
 use queen_contracts::DurableUsage;
+use queen_wire::kafka::ErrorCode;
 
 use super::{Admission, Call, Draft, Hangup, Host, Storage, pacing};
 
@@ -20,6 +21,16 @@ impl Draft {
         client_id: Option<&str>,
         frame_bytes: usize,
     ) -> Result<Option<Admission<'c, H>>, Hangup> {
+        if self.acks != 0 && call.client.awareness.has_given_up.get() {
+            return Err(Hangup::Routine("its client has left while this broker was paused"));
+        }
+        if self.acks != 0 && call.client.has_missed_a_hang() {
+            self.parts.clear();
+            for origin in mem::take(&mut self.origins) {
+                pacing::next_part().await;
+                self.refuse(call, &origin, ErrorCode::NOT_LEADER_OR_FOLLOWER.into());
+            }
+        }
         while let count @ 1.. = self.parts.len() {
             let mut admission = Admission::new(call.client, call.tenant, frame_bytes, self.acks != 0);
             let usage = DurableUsage::of_batches(&self.parts);

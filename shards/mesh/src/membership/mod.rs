@@ -13,6 +13,8 @@
 //! Once any node has users, those that would not enforce rules count as leaving. They come to the same result themselves, and
 //! hand their partitions over.
 
+mod verdicts;
+
 use std::{
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},
@@ -22,6 +24,8 @@ use std::{
 use queen_fabric::members::{Member, Members};
 use queen_wire::mesh::{HeardPeer, Identity, PeerIdentity, View, is_server_id};
 
+use self::verdicts::Process;
+pub use self::verdicts::{DEADLINES_MS, QUIET_MS};
 use crate::startup::{Contacts, Startup};
 
 /// How long a node still counts as configured after it was taken off the list. It may be there under another name.
@@ -70,6 +74,7 @@ struct KnownPeer {
     configured_until_ms: u64,
     /// The last one that it has sent. Older releases send none.
     view: View,
+    process: Process,
 }
 
 impl KnownPeer {
@@ -96,6 +101,8 @@ struct ConfiguredPeer {
     is_up: bool,
     /// Whether an attempt to connect has failed.
     has_failed: bool,
+    /// Whether the last one was refused, or closed before the handshake.
+    refuses: bool,
 }
 
 /// Another node that is a member or leaving.
@@ -112,6 +119,10 @@ pub(crate) struct Membership {
     known: BTreeMap<Arc<str>, KnownPeer>,
     is_leaving: bool,
     has_users: bool,
+    /// Until when this node counts as having calls with deadlines.
+    deadlines_until_ms: u64,
+    /// The HTTP ports that the caller has yet to dial.
+    probes: Vec<(u64, String)>,
     startup: Startup,
     view: View,
     snapshot: Members,
@@ -127,9 +138,7 @@ impl Membership {
             members: vec![Member::new(&me.server_id, &me.http_addr, me.epoch)],
             me: me.server_id.as_str().into(),
             is_starting: peers > 0,
-            is_unlisted: false,
-            leaving: Vec::new(),
-            requires_users: false,
+            ..Members::default()
         };
         Self {
             me,
@@ -138,6 +147,8 @@ impl Membership {
             known: BTreeMap::new(),
             is_leaving: false,
             has_users: false,
+            deadlines_until_ms: 0,
+            probes: Vec::new(),
             startup: Startup::new(peers > 0, now_ms),
             view: View::default(),
             snapshot,
@@ -177,9 +188,17 @@ impl Membership {
         }
     }
 
+    /// Notes whether the last attempt to connect to a configured peer was refused.
+    pub(crate) fn set_refuses(&mut self, peer: usize, refuses: bool) {
+        if let Some(peer) = self.configured.get_mut(peer) {
+            peer.refuses = refuses;
+        }
+    }
+
     /// The listener of a configured peer has authenticated with this id.
     pub(crate) fn listener_proved(&mut self, peer: usize, id: &Arc<str>) {
         self.configured[peer].id = Some(Arc::clone(id));
+        self.configured[peer].refuses = false;
     }
 
     /// A dialer has authenticated as this peer, from the address `remote`.
@@ -206,6 +225,7 @@ impl Membership {
             is_connected: true,
             configured_until_ms,
             view,
+            process: Process::Running,
         };
         self.known.insert(id, known);
     }
@@ -283,7 +303,9 @@ impl Membership {
     /// The configured peers that are alive.
     fn heard_peers(&self, now_ms: u64) -> impl Iterator<Item = (&Arc<str>, &KnownPeer)> {
         self.known.iter().filter(move |(id, known)| {
-            (self.is_configured(id) || now_ms < known.configured_until_ms) && now_ms < known.heard_ms + self.ttl_ms
+            (self.is_configured(id) || now_ms < known.configured_until_ms)
+                && now_ms < known.heard_ms + self.ttl_ms
+                && known.process != Process::Dead
         })
     }
 
@@ -371,26 +393,26 @@ impl Membership {
     /// Updates the members and the view, and returns the members if they have changed.
     pub(crate) fn advance(&mut self, now_ms: u64) -> Option<Members> {
         let requires_users = self.has_users || self.known.values().any(|known| known.has_users);
+        self.find_dead(now_ms);
         let mut present = self.present_peers(requires_users, now_ms);
         let (peers, heard) = (self.listing(&present), present.len());
         self.add_reported(&mut present, requires_users, now_ms);
         self.startup.advance(self.contacts(&present, requires_users, now_ms), now_ms);
         let (is_starting, is_unlisted) = (!self.startup.is_serving(), self.startup == Startup::Unlisted);
         let is_complete = !is_starting && present.len() == heard;
-        self.view = View { peers, is_complete, is_unlisted };
         let (leaving, staying): (Vec<_>, Vec<_>) = present.into_iter().partition(|one| one.is_leaving);
         let mut members: Vec<_> = staying.into_iter().map(|one| one.member).collect();
+        let watch = self.watch(now_ms);
+        let quiet = members.iter().filter(|member| !is_starting && self.is_quiet_for_all(member.epoch, &watch, now_ms));
+        let mut quiet = Vec::from_iter(quiet.map(|member| Arc::clone(&member.id)));
+        quiet.sort();
+        self.view = View { peers, is_complete, is_unlisted, watch: Some(watch) };
         if !(self.is_leaving || (requires_users && self.me.lacks_users)) {
             members.push(Member::new(&self.me.server_id, &self.me.http_addr, self.me.epoch));
         }
         members.sort_by(|one, other| one.id.cmp(&other.id));
-        let last = &mut self.snapshot;
-        if last.members == members
-            && (last.is_starting, last.is_unlisted, last.requires_users) == (is_starting, is_unlisted, requires_users)
-        {
-            return None;
-        }
-        *last = Members {
+        let last = &self.snapshot;
+        let next = Members {
             version: last.version + 1,
             members,
             me: Arc::clone(&last.me),
@@ -398,13 +420,21 @@ impl Membership {
             is_unlisted,
             leaving: leaving.into_iter().map(|one| one.member).collect(),
             requires_users,
+            quiet,
+            dead_epochs: self.dead_epochs(),
         };
-        Some(last.clone())
+        if next.places_like(last) && next.quiet == last.quiet {
+            return None;
+        }
+        self.snapshot = next.clone();
+        Some(next)
     }
 
     /// When the members may change without any event.
     pub(crate) fn next_ms(&self, now_ms: u64) -> Option<u64> {
         let ends = self.known.values().flat_map(|known| [known.heard_ms + self.ttl_ms, known.configured_until_ms]);
+        let ends =
+            ends.chain(self.known.values().filter_map(KnownPeer::quiet_from_ms)).chain([self.deadlines_until_ms]);
         ends.chain(self.startup.next_ms()).filter(|&at_ms| at_ms > now_ms).min()
     }
 }
@@ -441,7 +471,7 @@ mod tests {
     fn hearing(id: &str, epoch: u64) -> View {
         let http_addr = format!("http://{id}");
         let heard = HeardPeer { server_id: id.to_owned(), epoch, http_addr, host: None, is_leaving: false };
-        View { peers: vec![heard], is_complete: true, is_unlisted: false }
+        View { peers: vec![heard], is_complete: true, ..View::default() }
     }
 
     fn ids(members: &Members) -> Vec<&str> {
@@ -551,6 +581,23 @@ mod tests {
         assert_eq!(ids(&membership.advance(4_100).expect("c is out")), ["a", "b"]);
         membership.heard("c", 5_000);
         assert_eq!(ids(&membership.advance(5_000).expect("c is back")), ["a", "b", "c"]);
+    }
+
+    #[test]
+    fn beside_an_older_node_only_the_ttl_decides() {
+        let mut membership = three();
+        membership.dialer_proved(&peer("c", 8), REMOTE, 100);
+        membership.note_deadlines(200);
+        membership.set_connections(|peer| peer == 0, |id| &**id == "b");
+        membership.set_refuses(1, true);
+        membership.advance(200);
+        let (epoch, _) = membership.take_probe().expect("c's HTTP port");
+        membership.probed(epoch, true);
+        membership.set_view("b", View::default(), REMOTE);
+        assert_eq!((membership.advance(3_000), membership.heartbeat_ms(1_000)), (None, 1_000));
+        let watch = Some(queen_wire::mesh::Watch { refusing: vec![epoch], ..Default::default() });
+        membership.set_view("b", View { watch, ..View::default() }, REMOTE);
+        assert_eq!(ids(&membership.advance(3_000).expect("b agrees")), ["a", "b"]);
     }
 
     #[test]
