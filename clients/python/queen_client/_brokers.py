@@ -1,6 +1,7 @@
 """A client's brokers: which one is in use, the idle connections to it, and requests with retries."""
 
 import asyncio
+import contextlib
 import math
 import random
 from collections.abc import Callable
@@ -8,7 +9,8 @@ from time import monotonic
 from typing import TypeVar
 
 from ._connection import Address, Connection
-from ._error import Error, closed, is_outage, is_unserved
+from ._error import Error, closed, is_about_owner, is_outage, is_unserved
+from ._silence import POPS_SILENCE_S, until_silent
 
 T = TypeVar("T")
 
@@ -30,6 +32,7 @@ class Brokers:
         self._jitter = random.uniform(0.5, 1)
         self._connections: set[Connection] = set()
         self._idle: list[Connection] = []
+        self._watching: asyncio.Task[None] | None = None
 
     async def connect(self, address: Address, within_s: float = math.inf) -> Connection:
         if not self.is_closed:
@@ -43,6 +46,32 @@ class Brokers:
     def fail_over(self, failed: Address) -> None:
         if failed is self.current:
             self.current = self._addresses[(self._addresses.index(failed) + 1) % len(self._addresses)]
+
+    def watch(self) -> None:
+        """Looks out for silence while requests wait. Behind a single URL, there is nowhere else to go."""
+        if len(self._addresses) > 1 and not self.is_closed and (not self._watching or self._watching.done()):
+            self._watching = asyncio.create_task(self._leave_if_silent())
+
+    async def _leave_if_silent(self) -> None:
+        address = None
+        while address is not self.current:
+            address = self.current
+            if await until_silent(address, self._connections, self._ping):
+                self.fail_over(address)
+                for connection in [it for it in self._connections if it.address is address]:
+                    if connection.is_movable:
+                        connection.close(Error("timeout", f"{address.url} has not answered a ping"))
+                    else:
+                        connection.on_change()
+
+    async def _ping(self, address: Address) -> None:
+        with contextlib.suppress(Error):
+            connection = self._take_idle(monotonic()) or await self.connect(address)
+            try:
+                connection.silence_max_s, connection.is_movable = math.inf, False
+                await connection.ask(b"ephemeral/requests", b'{"requests":[]}', bytes, math.inf)
+            finally:
+                self._release(connection)
 
     def backoff_s(self, failures: int, error: Error) -> float:
         """The pause before the next attempt: none until each broker had its turn, and infinite if time will not help."""
@@ -64,8 +93,13 @@ class Brokers:
         timeout_s: float | None = None,
         spent_s: float = 0,
         stop: asyncio.Event | None = None,
+        is_movable: bool = False,
     ) -> T:
-        """Sends a request that the broker may hold for `wait_s`. It is retried until its timeout, or until `stop`."""
+        """Sends a request that the broker may hold for `wait_s`. It is retried until its timeout, or until `stop`.
+
+        One that is movable does not wait for a silent broker. That also goes for a pop that waits and can be repeated.
+        """
+        is_movable = is_movable or (is_repeatable and wait_s > 0)
         now, timeout_s = monotonic(), timeout_s or self.timeout_s
         wait_end, deadline = now + wait_s, now + wait_s + timeout_s - spent_s
         failures, doubt = 0, None
@@ -75,6 +109,9 @@ class Brokers:
                 if not connection:
                     connection = await self.connect(address, deadline - now)
                     now = monotonic()
+                connection.silence_max_s, connection.is_movable = POPS_SILENCE_S if is_movable else math.inf, is_movable
+                if is_movable:
+                    self.watch()
                 query = b""
                 # A GET is a pop, whose attempts share one wait.
                 if body is None and (wait_s := max(0, wait_end - now)):
@@ -86,7 +123,8 @@ class Brokers:
                     if not is_outage(error):
                         raise
                     doubt = error
-                self.fail_over(address)
+                if not is_about_owner(error):
+                    self.fail_over(address)
                 failures += 1
                 pause_s = self.backoff_s(failures, error)
                 is_late = monotonic() + pause_s >= deadline or (pause_s and stop and stop.is_set())
@@ -101,6 +139,8 @@ class Brokers:
 
     def close(self) -> None:
         self.is_closed = True
+        if self._watching:
+            self._watching.cancel()
         for connection in list(self._connections):
             connection.close(closed())
 

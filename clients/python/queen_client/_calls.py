@@ -17,7 +17,8 @@ import msgspec
 
 from ._brokers import Brokers
 from ._connection import Address, Connection
-from ._error import Error, closed, is_about_body, is_outage, is_unserved
+from ._error import Error, closed, is_about_body, is_about_owner, is_outage, is_unserved
+from ._silence import CALLS_SILENCE_S
 from ._wire import decode_lines, encode
 
 ROUTE = b"ephemeral/requests"
@@ -72,6 +73,7 @@ class Channel:
         self._is_draining = False
         self._cancelled: list[int] = []
         connection.on_lines, connection.on_change = self._on_lines, self._on_change
+        connection.silence_max_s, connection.is_movable = CALLS_SILENCE_S, False
 
     def takes_calls(self, address: Address, now: float) -> bool:
         is_free = (self._is_pipelined or not self.open) and not self._is_draining
@@ -136,7 +138,7 @@ class Channel:
     def _on_refusal(self, calls: list[Call], error: Error) -> None:
         # A call's own timeout is not the broker's fault, and neither is a close after a cancellation.
         is_fault = is_unserved(error) or (is_outage(error) and error.code != "no_reply")
-        if is_fault and not all(call.future.done() for call in calls):
+        if is_fault and not is_about_owner(error) and not all(call.future.done() for call in calls):
             self._pool.brokers.fail_over(self.connection.address)
         for call in calls:
             if is_about_body(error) and len(calls) > 1:
@@ -278,6 +280,7 @@ class Pool:
     async def _probe(self, connection: Connection) -> bool:
         """Whether the broker sees a request that is pipelined behind another. If not, the connection is closed."""
         can_pipeline = False
+        connection.silence_max_s, connection.is_movable = CALLS_SILENCE_S, True
         try:
             lines = await connection.ask(
                 ROUTE, EMPTY_BATCH, decode_lines, monotonic() + self.brokers.connect_s, copies=2
@@ -296,6 +299,7 @@ class Pool:
 
     def _sweep_later(self) -> None:
         self._is_sweep_due = True
+        self.brokers.watch()
         self._loop.call_later(SWEEP_S, self._sweep)
 
     def _sweep(self) -> None:

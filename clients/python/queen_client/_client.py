@@ -1,6 +1,7 @@
 """The public API. It adds calls and workers to the operations of `Queues`."""
 
 import asyncio
+import random
 import ssl
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Self
@@ -20,6 +21,7 @@ class Client(Queues):
     """A client for one broker or cluster, to be shared by the tasks of one event loop. All times are in seconds.
 
     `urls` are `http://HOST:PORT`, `https://HOST:PORT` or `unix:///PATH`. The first is used until it fails, then the next.
+    With `spread`, their order is random, so that many clients use all brokers.
     `token` is a JWT or an API key. `tls` replaces the default context, for a private CA or a client certificate.
     `timeout` is the default for calls. Other operations are retried for that long, and each attempt may take a third.
     `deadline` is the default for the deadline of calls.
@@ -35,10 +37,14 @@ class Client(Queues):
         tls: ssl.SSLContext | None = None,
         timeout: float = 30,
         deadline: float | None = None,
+        spread: bool = False,
     ) -> None:
         addresses = [Address(url, token, tls) for url in ([urls] if isinstance(urls, str) else urls)]
         if not addresses:
             raise ValueError("`urls` is empty")
+        if spread:
+            # A forked or seeded program would get the same order each time from the module's generator.
+            random.SystemRandom().shuffle(addresses)
         super().__init__(Brokers(addresses, check.seconds("timeout", timeout, 0.001)))
         self._workers = Workers(timeout)
         self._caller: Caller | None = None

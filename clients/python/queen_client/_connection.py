@@ -41,6 +41,8 @@ class Address:
         if tls and parts.scheme == "http":
             raise ValueError(f"`tls` is given, but {url!r} is not https://")
         self.url = url
+        # How often bytes have arrived from it.
+        self.reads = 0
         self.tls = (tls or ssl.create_default_context()) if parts.scheme == "https" else None
         self.port = parts.port or (443 if self.tls else 80)
         self.prefix = prefix.encode() + b"/api/v1/"
@@ -61,6 +63,9 @@ class Connection(asyncio.BufferedProtocol):
         # Why it has ended.
         self.error: Error | None = None
         self.is_writable = True
+        # The silence after which its requests have the broker pinged, and whether they end if there is no answer.
+        self.silence_max_s = math.inf
+        self.is_movable = False
         # If set, it gets the bodies of 200 responses as they arrive, in whole lines.
         self.on_lines: Callable[[bytes], None] | None = None
         # Called when it has ended or is writable again.
@@ -195,6 +200,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         self._held_bytes += nbytes
+        self.address.reads += 1
         try:
             self._parser.feed_data(self._buffer[:nbytes])
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as cause:

@@ -13,6 +13,8 @@ class Error(Exception):
     """
 
     reason: str | None = None
+    # Whether a request that the broker could not forward has certainly not arrived.
+    _is_not_sent = False
 
     def __init__(self, code: str, message: str, status: int | None = None, retry_after: float | None = None) -> None:
         super().__init__(code, message, status, retry_after)
@@ -41,7 +43,7 @@ def closed() -> Error:
 
 def is_unserved(error: Error) -> bool:
     """Whether the request had no effect, and another broker may take it."""
-    return error.code in (
+    return error._is_not_sent or error.code in (
         "unreachable",
         "tls",
         "no_such_route",
@@ -54,6 +56,11 @@ def is_unserved(error: Error) -> bool:
 def is_outage(error: Error) -> bool:
     """Whether the broker or the way to it has failed. The request may have had its effect."""
     return error.code in ("unreachable", "connection_lost", "timeout") or (error.status or 0) >= 500
+
+
+def is_about_owner(error: Error) -> bool:
+    """Whether the broker works, and another one has failed it. The client's next broker might be that one."""
+    return error.code in ("ephemeral_forward_failed", "owner_moved")
 
 
 def is_about_body(error: Error) -> bool:

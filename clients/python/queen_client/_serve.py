@@ -13,7 +13,7 @@ from typing import Any
 
 from ._brokers import Brokers
 from ._context import RUNNING
-from ._error import Error, WorkerError, is_about_body, log
+from ._error import Error, WorkerError, is_about_body, is_about_owner, log
 from ._wire import ANY, EXCHANGED, Job, decode, encode
 from ._workers import POP_WAIT_S, outlive
 
@@ -64,6 +64,7 @@ class Server:
             await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _pop_until(self, stop: asyncio.Event) -> None:
+        has_failed = False
         while not stop.is_set():
             replies = [] if self._unstarted else self._take_replies()
             room = self._concurrency - len(self._handlers) - len(self._replies)
@@ -77,16 +78,18 @@ class Server:
             body = b'{"pushes":[%b],"pop":{%b,"batch":%d}}' % (b",".join(replies), self._pop_members, batch)
             try:
                 refusal = await self._brokers.request(
-                    ROUTE, body, self._on_response, is_repeatable=False, wait_s=POP_WAIT_S, stop=stop
+                    ROUTE, body, self._on_response, is_repeatable=False, wait_s=POP_WAIT_S, stop=stop, is_movable=True
                 )
             except Error as error:
                 if replies and is_about_body(error):
                     await self._on_refusal(replies, error)
                 else:
-                    await outlive(error, self._queue)
+                    await outlive(error, self._queue, is_first=not has_failed)
+                has_failed = True
             else:
+                has_failed = False
                 if refusal:
-                    if refusal.status == 503:
+                    if refusal.status == 503 and not is_about_owner(refusal):
                         self._brokers.fail_over(self._brokers.current)
                     await outlive(refusal, self._queue)
 
@@ -183,7 +186,7 @@ class Server:
     async def _send(self, replies: list[bytes]) -> None:
         body = b'{"pushes":[%b]}' % b",".join(replies)
         try:
-            await self._brokers.request(ROUTE, body, self._on_response, is_repeatable=False)
+            await self._brokers.request(ROUTE, body, self._on_response, is_repeatable=False, is_movable=True)
         except Error as error:
             await self._on_refusal(replies, error)
 

@@ -31,13 +31,14 @@ class Outcome(Shape):
     reason: str | None = None
     worker_error: dict[str, Any] | None = None
     stopping: bool = False
+    not_sent: bool = False
 
     def as_error(self) -> Error:
         if self.worker_error:
             return WorkerError(self.worker_error["code"], self.worker_error.get("message") or "")
         retry_after = None if self.retry_after_ms is None else self.retry_after_ms / 1000
         error = Error(self.code or "bad_response", self.error, self.status, retry_after)
-        error.reason = self.reason
+        error.reason, error._is_not_sent = self.reason, self.not_sent
         return error
 
 
@@ -85,9 +86,10 @@ def refusal(status: int, body: bytes, retry_after: float | None) -> Error:
         outcome = decode(OUTCOME, body)
     except Error:
         outcome = Outcome()
-    return Error(
-        outcome.code or "bad_response", outcome.error or f"status {status}: {body[:200]!r}", status, retry_after
-    )
+    message = outcome.error or f"status {status}: {body[:200]!r}"
+    error = Error(outcome.code or "bad_response", message, status, retry_after)
+    error._is_not_sent = outcome.not_sent
+    return error
 
 
 def _integer(digits: str) -> int | decimal.Decimal:

@@ -54,9 +54,10 @@ class Workers:
         await asyncio.gather(asyncio.wait_for(task, self._stop_timeout_s), return_exceptions=True)
 
 
-async def outlive(error: Error, queue: str) -> None:
-    """Pauses after a pop that may succeed later, and raises any other error."""
+async def outlive(error: Error, queue: str, is_first: bool = False) -> None:
+    """Pauses after a pop that may succeed later, and raises any other error. The first in a row may be its broker's end."""
     if not is_outage(error) and error.status not in (408, 429):
         raise error
     log.warning("cannot pop from %r, and keeps trying: %s", queue, error)
-    await asyncio.sleep(error.retry_after or PAUSE_S)
+    if error.code != "timeout" and not (is_first and error.code == "connection_lost"):
+        await asyncio.sleep(error.retry_after or PAUSE_S)

@@ -19,6 +19,7 @@ use tokio::{
 use crate::{
     Config, Error, Result,
     connection::{Connection, Endpoint},
+    silence::POPS_SILENCE,
 };
 
 pub(crate) const CONNECTIONS_MAX: usize = 256;
@@ -50,6 +51,8 @@ pub(crate) struct Request<'a> {
     pub wait: Duration,
     /// That of a lease's renewal, which replaces the client's.
     pub timeout: Option<Duration>,
+    /// Whether it does not wait for a silent broker. That also goes for a pop that waits and can be repeated.
+    pub is_movable: bool,
 }
 
 pub(crate) struct Brokers {
@@ -62,9 +65,13 @@ pub(crate) struct Brokers {
 }
 
 impl Brokers {
-    pub fn new(config: Config) -> Result<Self> {
+    pub fn new(mut config: Config) -> Result<Self> {
         if config.urls.is_empty() {
             return Err(Error::invalid_input("a client needs at least one URL"));
+        }
+        if config.spread {
+            let random = RandomState::new();
+            config.urls.sort_by_key(|url| random.hash_one(url));
         }
         Ok(Self {
             timeout: config.timeout,
@@ -151,7 +158,9 @@ impl Brokers {
                     (in_doubt.clone().unwrap_or(error), may_retry)
                 }
             };
-            self.fail_over(endpoint);
+            if !error.is_about_owner() {
+                self.fail_over(endpoint);
+            }
             let pause = self.backoff(failures, &error);
             if !may_retry || pause >= deadline - Instant::now() {
                 return Err(error);
@@ -173,12 +182,35 @@ impl Brokers {
         } else {
             connection.send(request.route, request.body);
         }
-        let result = timeout_at(deadline, connection.response()).await.map_err(|_| Error::silent())?;
+        let is_movable = request.is_movable || (request.retry != Retry::NoEffect && !request.wait.is_zero());
+        let endpoint = Arc::clone(&connection.endpoint);
+        let result = tokio::select! {
+            biased;
+            result = timeout_at(deadline, connection.response()) => result.map_err(|_| Error::silent())?,
+            () = self.until_silent(&endpoint, POPS_SILENCE), if is_movable => return Err(Error::silent()),
+        };
+        self.release(connection, &result);
+        result
+    }
+
+    /// Sends an empty batch of calls, and returns whether there was any response.
+    pub async fn ping(&self, endpoint: &Arc<Endpoint>) -> bool {
+        let connected = match self.reuse(endpoint, Instant::now()) {
+            Some(connection) => Ok(connection),
+            None => endpoint.connect().await,
+        };
+        let Ok(mut connection) = connected else { return false };
+        connection.send("ephemeral/requests", br#"{"requests":[]}"#);
+        let result = connection.response().await;
+        self.release(connection, &result);
+        result.err().is_none_or(|error| error.status.is_some())
+    }
+
+    fn release(&self, connection: Connection, result: &Result<Bytes>) {
         let mut idle = self.idle();
         if result.as_ref().err().is_none_or(|error| error.status.is_some()) && idle.len() < CONNECTIONS_MAX {
             idle.push(connection);
         }
-        result
     }
 
     fn reuse(&self, endpoint: &Arc<Endpoint>, now: Instant) -> Option<Connection> {

@@ -24,6 +24,7 @@ use crate::{
     json::append,
     response::Decoder,
     rustls::{ClientConfig, RootCertStore, crypto, pki_types::ServerName},
+    silence::Pulse,
 };
 
 /// Well below the 75 s after which a broker closes an idle connection, so that no request meets that close.
@@ -67,6 +68,7 @@ enum Address {
 /// One URL of a client.
 pub(crate) struct Endpoint {
     pub url: String,
+    pub pulse: Pulse,
     address: Address,
     /// What a request's head has between the method and the route, and between the route and the body's length.
     head: [String; 2],
@@ -104,7 +106,7 @@ impl Endpoint {
             None => String::new(),
         };
         let head = [format!(" {prefix}/api/v1/"), format!(" HTTP/1.1\r\nhost: {authority}\r\n{token}content-length: ")];
-        Ok(Self { url: url.to_owned(), address, head })
+        Ok(Self { url: url.to_owned(), pulse: Pulse::default(), address, head })
     }
 
     pub async fn connect(self: &Arc<Self>) -> io::Result<Connection> {
@@ -188,6 +190,7 @@ impl Connection {
         let read = ready!(pin!(self.stream.read_buf(&mut self.decoder.input)).poll(context));
         self.decoder.has_ended = read.map_err(|error| lost(&error))? == 0;
         self.heard_at = Instant::now();
+        self.endpoint.pulse.note_read();
         Poll::Ready(Ok(()))
     }
 

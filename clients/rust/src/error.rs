@@ -34,6 +34,8 @@ pub struct Error {
     pub worker_error: Option<Box<WorkerError>>,
     /// Whether the cause may pass, or another broker may do better.
     pub(crate) is_transient: bool,
+    /// Whether a request that the broker could not forward has certainly not arrived.
+    pub(crate) is_not_sent: bool,
 }
 
 impl Error {
@@ -47,6 +49,7 @@ impl Error {
             reason: None,
             worker_error: None,
             is_transient,
+            is_not_sent: false,
         }
     }
 
@@ -68,7 +71,12 @@ impl Error {
 
     /// Whether the broker has done nothing, and may do it later.
     pub(crate) fn is_unserved(&self) -> bool {
-        matches!(&*self.code, "overloaded" | "ephemeral_unavailable" | "auth_unavailable")
+        self.is_not_sent || matches!(&*self.code, "overloaded" | "ephemeral_unavailable" | "auth_unavailable")
+    }
+
+    /// Whether the broker works, and another one has failed it. The client's next broker might be that one.
+    pub(crate) fn is_about_owner(&self) -> bool {
+        matches!(&*self.code, "ephemeral_forward_failed" | "owner_moved")
     }
 
     pub(crate) fn of_response(head: &Head, body: &[u8]) -> Self {
@@ -140,6 +148,7 @@ pub(crate) struct Outcome {
     retry_after_ms: Option<u64>,
     reason: Option<Box<str>>,
     worker_error: Option<Box<WorkerError>>,
+    not_sent: bool,
 }
 
 impl From<Outcome> for Error {
@@ -152,6 +161,7 @@ impl From<Outcome> for Error {
             reason: outcome.reason,
             worker_error: outcome.worker_error,
             is_transient: outcome.status >= 500 || outcome.status == 408,
+            is_not_sent: outcome.not_sent,
         }
     }
 }

@@ -9,6 +9,7 @@ mod options;
 mod queues;
 mod response;
 mod serve;
+mod silence;
 mod workers;
 
 use std::sync::{Arc, atomic::AtomicBool};

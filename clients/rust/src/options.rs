@@ -13,6 +13,7 @@ pub struct Config {
     pub(crate) tls: Option<Arc<ClientConfig>>,
     pub(crate) timeout: Duration,
     pub(crate) deadline: Option<Duration>,
+    pub(crate) spread: bool,
 }
 
 impl Config {
@@ -24,7 +25,13 @@ impl Config {
             tls: None,
             timeout: Duration::from_secs(30),
             deadline: None,
+            spread: false,
         }
+    }
+
+    /// Whether the URLs are used in a random order, so that many clients use all brokers; false by default.
+    pub fn spread(self, spread: bool) -> Self {
+        Self { spread, ..self }
     }
 
     /// The bearer token of every request.

@@ -234,7 +234,7 @@ impl Client {
     /// Sends a request that is safe to repeat.
     async fn post(&self, route: &str, body: &[u8], timeout: Option<Duration>) -> Result<Value> {
         parse(
-            &self.brokers.send(Request { route, body, retry: Retry::Transient, timeout, wait: Duration::ZERO }).await?,
+            &self.brokers.send(Request { route, body, retry: Retry::Transient, timeout, ..Request::default() }).await?,
         )
     }
 }

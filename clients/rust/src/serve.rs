@@ -176,7 +176,7 @@ impl Client {
                             }
                         }
                         Err(error) => {
-                            if response.is_ok() && error.is_transient {
+                            if response.is_ok() && error.is_transient && !error.is_about_owner() {
                                 self.brokers.fail_over(popping_at);
                             }
                             result = self.pause_after(error, &mut failures).map(|next| pause = next);
@@ -200,7 +200,8 @@ impl Client {
         // A repeated reply could answer the next request of a caller that reuses its inbox.
         let retry = if replies.is_empty() { Retry::Never } else { Retry::NoEffect };
         let (body, wait) = (exchange_body(&replies, pop), if pop.is_some() { POP_WAIT } else { Duration::ZERO });
-        let request = brokers::Request { route: "ephemeral/exchange", body: &body, retry, wait, timeout: None };
+        let request =
+            brokers::Request { route: "ephemeral/exchange", body: &body, retry, wait, timeout: None, is_movable: true };
         (replies, self.brokers.send(request).await)
     }
 }

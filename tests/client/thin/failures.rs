@@ -116,6 +116,72 @@ async fn a_client_leaves_a_silent_broker() -> Result<(), Error> {
     Ok(())
 }
 
+#[tokio::test]
+async fn a_caller_and_an_idle_worker_leave_a_silent_broker_before_any_timeout() -> Result<(), Error> {
+    let brokers = [Broker::start(&[]), Broker::start(&[])];
+    let config = Config::new(brokers.iter().map(Broker::url)).timeout(LONG);
+    let (caller, worker) = (Client::new(config.clone())?, Client::new(config)?);
+    start_echo(&worker);
+    assert_echoes(&caller, 1).await;
+    brokers[0].signal(Signal::STOP);
+    let stuck = start_call(&caller, "nobody", 1);
+    let calling = async {
+        while brokers[1].open_requests() == 0 {
+            start_call(&caller, "nobody", 1);
+            sleep(Duration::from_millis(100)).await;
+        }
+        assert_echoes(&caller, 3).await;
+    };
+    timeout(TIMEOUT, calling).await.expect("both have moved");
+    assert!(!stuck.is_finished(), "its broker may still answer in time");
+    brokers[0].signal(Signal::KILL);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_client_stays_after_a_forwarding_error_and_repeats_only_what_was_not_sent() -> Result<(), Error> {
+    for not_sent in [true, false] {
+        let attempts = Arc::new(AtomicU64::new(0));
+        let counted = Arc::clone(&attempts);
+        let forwarding = queen_testing::serve(move |request| {
+            let error = format!(r#""status":503,"code":"ephemeral_forward_failed","notSent":{not_sent}}}"#);
+            let id =
+                serde_json::from_str::<serde_json::Value>(&request.body).expect("JSON")["requests"][0]["id"].clone();
+            Some(match (request.body.contains("payload").then(|| counted.fetch_add(1, Relaxed) % 2), id.is_null()) {
+                (None, _) => (200, String::new()),
+                (Some(0), true) => (503, format!("{{{error}")),
+                (Some(0), false) => (200, format!("{{\"id\":{id},{error}\n")),
+                (Some(_), _) => (200, format!("{{\"id\":{id},\"reply\":7}}\n")),
+            })
+        });
+        let other = queen_testing::serve(|_| Some((400, r#"{"code":"moved"}"#.into())));
+        let client = Client::new(Config::new([forwarding, other].map(|address| format!("http://{address}"))))?;
+        if !not_sent {
+            assert_eq!(code(client.push_ephemeral("q", &1).await), "ephemeral_forward_failed");
+        }
+        client.push_ephemeral("q", &1).await?;
+        if !not_sent {
+            assert_eq!(code(client.call::<u8>("q", &1).await), "ephemeral_forward_failed");
+        }
+        assert_eq!((client.call::<u8>("q", &1).await?, attempts.load(Relaxed)), (7, 4));
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn clients_that_spread_begin_at_any_url() -> Result<(), Error> {
+    let refusing = |name| queen_testing::serve(move |_| Some((400, format!(r#"{{"code":"{name}"}}"#))));
+    let config = Config::new(["a", "b"].map(|name| format!("http://{}", refusing(name))));
+    for (spread, count) in [(false, 1), (true, 2)] {
+        let mut seen = BTreeSet::new();
+        for _ in 0..40 {
+            seen.insert(code(Client::new(config.clone().spread(spread))?.push("q", &1).await));
+        }
+        assert_eq!(seen.len(), count);
+    }
+    Ok(())
+}
+
 /// What the tasks of a load share.
 #[derive(Default)]
 struct Load {

@@ -18,6 +18,8 @@ use super::{Backlog, OpenCall, link::Link};
 use crate::{
     Result,
     brokers::{Brokers, CONNECTIONS_MAX},
+    connection::Endpoint,
+    silence::CALLS_SILENCE,
 };
 
 /// How often cancelled and overdue calls are looked for. That saves each call a timer.
@@ -30,6 +32,8 @@ struct Dispatcher {
     backlog: Backlog,
     links: Vec<Link>,
     opening: Option<BoxFuture<'static, Result<Link>>>,
+    /// Present while calls wait for this broker.
+    silence: Option<(Arc<Endpoint>, BoxFuture<'static, ()>)>,
     sweeps: Interval,
 }
 
@@ -38,7 +42,7 @@ pub(super) fn start(brokers: Arc<Brokers>) -> mpsc::UnboundedSender<OpenCall> {
     let mut sweeps = interval(SWEEP_INTERVAL);
     sweeps.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (received, backlog, links, opening) = Default::default();
-    let mut dispatcher = Dispatcher { brokers, receiver, received, backlog, links, opening, sweeps };
+    let mut dispatcher = Dispatcher { brokers, receiver, received, backlog, links, opening, silence: None, sweeps };
     tokio::spawn(poll_fn(move |context| dispatcher.poll(context)));
     sender
 }
@@ -58,7 +62,10 @@ impl Dispatcher {
             return Poll::Pending;
         }
         let mut is_sweep_due = false;
-        let is_idle = self.links.is_empty() && self.opening.is_none() && self.backlog.calls.is_empty();
+        let is_idle = self.links.is_empty()
+            && self.opening.is_none()
+            && self.backlog.calls.is_empty()
+            && self.backlog.delayed.is_empty();
         while !is_idle && self.sweeps.poll_tick(context).is_ready() {
             is_sweep_due = true;
         }
@@ -66,6 +73,9 @@ impl Dispatcher {
             self.links.retain_mut(|link| link.poll(context, &mut self.backlog).is_pending());
             if take(&mut is_sweep_due) {
                 self.sweep();
+                self.watch_broker();
+            } else if self.silence.as_mut().is_some_and(|(_, silence)| silence.poll_unpin(context).is_ready()) {
+                (self.silence, self.opening) = (None, None);
             } else if !self.dispatch() && !self.open_link(context) {
                 return Poll::Pending;
             }
@@ -111,8 +121,20 @@ impl Dispatcher {
         true
     }
 
+    fn watch_broker(&mut self) {
+        let (endpoint, is_awaited) =
+            (self.brokers.current(), self.opening.is_some() || self.links.iter().any(Link::awaits_replies));
+        self.silence.take_if(|(watched, _)| !is_awaited || !Arc::ptr_eq(watched, endpoint));
+        if is_awaited && self.silence.is_none() {
+            let (brokers, watched) = (Arc::clone(&self.brokers), Arc::clone(endpoint));
+            let silence = async move { brokers.until_silent(&watched, CALLS_SILENCE).await };
+            self.silence = Some((Arc::clone(endpoint), Box::pin(silence)));
+        }
+    }
+
     fn sweep(&mut self) {
         let now = Instant::now();
+        self.backlog.calls.extend(self.backlog.delayed.drain(..));
         self.links.retain_mut(|link| link.sweep(now));
         for call in take(&mut self.backlog.calls) {
             let call = self.backlog.end_if_late(call, now);

@@ -85,6 +85,11 @@ impl Link {
         }
     }
 
+    /// Whether calls wait for the client's broker on it.
+    pub fn awaits_replies(&self) -> bool {
+        self.is_current() && !self.open.is_empty()
+    }
+
     fn is_current(&self) -> bool {
         !self.is_draining && Arc::ptr_eq(&self.connection.endpoint, self.brokers.current())
     }
@@ -215,6 +220,10 @@ impl Link {
             };
             let Some(call) = line.id.and_then(|id| self.open.remove(&id)) else { continue };
             match result {
+                Err(error) if error.is_not_sent => {
+                    backlog.delayed.push(call);
+                    backlog.failures.get_or_insert((0, error));
+                }
                 Err(error) if error.is_unserved() => {
                     backlog.calls.push_back(call);
                     self.drain(error, backlog);

@@ -73,6 +73,8 @@ impl OpenCall {
 #[derive(Default)]
 struct Backlog {
     calls: VecDeque<OpenCall>,
+    /// Those that the broker could not forward. The next sweep queues them again.
+    delayed: Vec<OpenCall>,
     /// The number of failures since a broker last took a batch, and the latest of them.
     failures: Option<(usize, Error)>,
     /// Callers that got a reply since the last batch, and may be about to call again.
