@@ -21,9 +21,9 @@ END_MAX_S = 60
 PYTHON_PACKAGES = ("nats-py==2.17.0", "httptools==0.9.0", "msgspec==0.23.0")
 
 
-def python_program() -> list[str]:
+def python_program(name: str = "calls.py") -> list[str]:
     python = installed_python(PYTHON_PACKAGES, target_dir() / "peers" / "calls-python")
-    return ["env", f"PYTHONPATH={ROOT}/clients/python", str(python), f"{ROOT}/perf/lib/clients/calls.py"]
+    return ["env", f"PYTHONPATH={ROOT}/clients/python", str(python), f"{ROOT}/perf/lib/clients/{name}"]
 
 
 def rust_program(given: str | None) -> list[str]:

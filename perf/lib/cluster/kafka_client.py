@@ -49,3 +49,13 @@ def new_topic(config: Config, partitions: int, brokers: int) -> str:
         if topic and len({partition.leader for partition in topic.partitions.values()} - {-1}) == brokers:
             return name
         pause()
+
+
+def group_elsewhere(config: Config) -> str:
+    """The name of a new group whose coordinator is none of the bootstrap servers."""
+    admin = library().admin.AdminClient(config)
+    for name in (f"g-{uuid.uuid4()}" for _ in range(100)):
+        coordinator = admin.describe_consumer_groups([name], request_timeout=TIMEOUT_S)[name].result().coordinator
+        if f"{coordinator.host}:{coordinator.port}" not in str(config["bootstrap.servers"]).split(","):
+            return name
+    raise Failed("the third Kafka broker coordinates no group")

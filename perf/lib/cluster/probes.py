@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import itertools
+import math
 import threading
 import time
 from typing import Protocol
@@ -70,13 +72,19 @@ class LoadProbe:
 
 
 class KafkaProbe:
-    """A producer and a consumer of librdkafka. The consumer assigns itself all partitions, so it needs no coordinator."""
+    """A producer and a consumer of librdkafka. The consumer assigns itself all partitions, so it needs no coordinator.
 
-    def __init__(self, bench: Bench, config: Config) -> None:
-        self._topic = new_topic(config, WIDTH, 3)
+    With a `group`, it subscribes instead, and waits for a commit ten times a second.
+    """
+
+    def __init__(self, bench: Bench, config: Config, group: str = "") -> None:
+        self._topic, self._commit_at_s = new_topic(config, WIDTH, 3), 0 if group else math.inf
         self._producer = library().Producer(config)
-        self._consumer = library().Consumer(config | {"group.id": self._topic, "enable.auto.commit": False})
-        self._consumer.assign([library().TopicPartition(self._topic, number, 0) for number in range(WIDTH)])
+        self._consumer = library().Consumer(config | {"group.id": group or self._topic, "enable.auto.commit": False, "auto.offset.reset": "earliest"})
+        if group:
+            self._consumer.subscribe([self._topic])
+        else:
+            self._consumer.assign([library().TopicPartition(self._topic, number, 0) for number in range(WIDTH)])
         self._started_s = time.monotonic()
         # For each partition: when it last delivered, and when its newest delivered record was due.
         self._served_s, self._newest_s = [0.0] * WIDTH, [0.0] * WIDTH
@@ -133,3 +141,7 @@ class KafkaProbe:
                 self._longest_s = max(self._longest_s, now_s - wanted_s)
                 self._served_s[at], self._newest_s[at] = now_s, max(self._newest_s[at], self._due_s(number))
                 self._received.add(number)
+                if now_s >= self._commit_at_s:
+                    with contextlib.suppress(library().KafkaException):
+                        self._consumer.commit(asynchronous=False)
+                    self._commit_at_s = time.monotonic() + 0.1

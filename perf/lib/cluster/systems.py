@@ -18,7 +18,8 @@ from ..need import need_commands
 from ..peers import nats_server
 from ..secured import PASSWORD, USER, Cluster, SecuredServers
 from .brokers import planned, started
-from .kafka_client import Config, config_for
+from .call_probes import call_probes
+from .kafka_client import Config, config_for, group_elsewhere
 from .load import target
 from .probes import WIDTH, KafkaProbe, LoadProbe, Probe
 from .row import Bench
@@ -26,6 +27,7 @@ from .row import Bench
 DURABLE, EPHEMERAL, REMBUS, KAFKA = "durable", "ephemeral", "Rembus", "Kafka"
 NATS, JETSTREAM = "NATS", "JetStream"
 TUNED = "Kafka with short timeouts"
+GROUP = "a Kafka group that it coordinates"
 SHORT_TIMEOUTS: Config = {"socket.timeout.ms": 5000, "request.timeout.ms": 5000, "topic.metadata.refresh.interval.ms": 3000}
 
 JOBS = f"jobs --queues {WIDTH} --connections {WIDTH} --partitions 1 --work 1ms"
@@ -41,6 +43,9 @@ class System(Protocol):
 
     def probes(self, has_tuned_client: bool) -> dict[str, Probe]:
         """Starts them. Their clients know the first two servers, and Kafka's find the third."""
+
+    def probes_at_all(self) -> dict[str, Probe]:
+        """Starts those that have clients at the third server too."""
 
 
 def kafka_probes(bench: Bench, config: Config, has_tuned_client: bool) -> dict[str, Probe]:
@@ -115,6 +120,11 @@ class Queen:
         first.wait_until(lambda: first.output_text().count(LINKED) >= 2)
         return probes
 
+    def probes_at_all(self) -> dict[str, Probe]:
+        config = config_for(*(broker.kafka_port for broker in self.brokers[:2]))
+        calls = call_probes(self.bench, [f"http://{HOST}:{broker.port}" for broker in self.brokers])
+        return calls | {GROUP: KafkaProbe(self.bench, config, group_elsewhere(config))}
+
 
 def pooled_port(bench: Bench, database: Postgres) -> int:
     os.environ["PATH"] += ":/usr/sbin"
@@ -144,7 +154,7 @@ class Peer:
             cluster = self._site.jetstream(str(nats_server()))
         self._servers = cluster.servers
         _, targets, *self._login = cluster.flags[name]
-        self._ports = [int(url.rpartition(":")[2]) for url in targets.split(",")[:2]]
+        *self._ports, self._third_port = [int(url.rpartition(":")[2]) for url in targets.split(",")]
         for at, server in enumerate(self._servers):
             server.thaw()
             if not server.is_running():
@@ -166,3 +176,6 @@ class Peer:
             return kafka_probes(self._bench, config_for(*self._ports) | tls | login, has_tuned_client)
         flags = target("nats+tls", *self._ports) + self._login
         return {NATS: LoadProbe(self._bench, MESSAGES, flags), JETSTREAM: LoadProbe(self._bench, f"{JOBS} --replicas 3", flags)}
+
+    def probes_at_all(self) -> dict[str, Probe]:
+        return call_probes(self._bench, [f"tls://{HOST}:{port}" for port in (*self._ports, self._third_port)], [self._site.ca, USER, PASSWORD])

@@ -5,6 +5,7 @@ import tempfile
 import unittest
 
 from lib.cluster import record
+from lib.cluster.call_probes import outage_of
 from lib.cluster.record import Result
 from lib.cluster.row import Measured
 from lib.cluster.systems import TUNED
@@ -31,6 +32,11 @@ class Figures(unittest.TestCase):
     def test_an_outage_that_has_not_ended_misses_any_limit(self):
         self.assertTrue(Measured("", 1, at_most=5, is_lower_bound=True).is_missed)
 
+    def test_calls_are_out_from_the_first_failure_until_the_next_reply_after_the_last(self):
+        calls = [(1, 1.5), (2, None), (3, 3.1), (4, None), (5, 5.25), (9, 9.1)]
+        outages = [outage_of(calls[:count]) for count in (1, 4, 6)]
+        self.assertEqual([(outage.longest_s, outage.is_over) for outage in outages], [(0.5, True), (2, False), (3.25, True)])
+
     def test_a_pattern_selects_rows_that_have_all_its_parts(self):
         self.assertEqual([row.key for row in ROWS if row.matches("kill/nats")], ["events/kill/nats"])
 
@@ -45,10 +51,10 @@ class Figures(unittest.TestCase):
 class Table(unittest.TestCase):
     def test_each_figure_stands_under_its_system_and_faults_are_named(self):
         found = sample()
-        found["events/hang/queen"] = result(Measured("ephemeral", 4.04), Measured("Kafka", 150, is_lower_bound=True), Measured(TUNED, 11))
+        found["events/hang/queen"] = result(Measured("ephemeral", 4.04, rounds=[3.3, 4.04, 4.1]), Measured("Kafka", 150, is_lower_bound=True), Measured(TUNED, 11))
         found["events/hang/kafka"] = result(Measured("Kafka", 60), Measured(FAULTY, 3, note="3 missing"))
         page = events.page(found, PAGE)
-        self.assertIn("| A broker hangs |  | 4.0 |  | over 150 (11) |  |  | 60 |", page)
+        self.assertIn("| A broker hangs |  | 3.3 to 4.1 |  | over 150 (11) |  |  | 60 |", page)
         self.assertIn("3 missing", page)
 
     def test_the_readme_gets_the_outages_after_a_kill(self):

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
+import pathlib
+import statistics
+import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
@@ -10,9 +14,10 @@ from functools import partial
 from typing import Any
 
 from .. import faults
+from ..call_probes import CALLS, FROM_THIRD, TO_THIRD
 from ..probes import Outage
 from ..row import Bench, Measured, Row
-from ..systems import DURABLE, EPHEMERAL, KAFKA, REMBUS, Peer, Queen, System
+from ..systems import DURABLE, EPHEMERAL, GROUP, KAFKA, REMBUS, Peer, Queen, System
 
 ABSENCE = "the database's absence"
 FAULTY = "faulty messages"
@@ -23,6 +28,7 @@ UNHARMED = dict.fromkeys((DURABLE, EPHEMERAL, REMBUS, KAFKA), BRIEF_S)
 HUNG = {DURABLE: BRIEF_S, EPHEMERAL: 4.5, REMBUS: 5}
 RECONNECTED = UNHARMED | {DURABLE: 3, KAFKA: 3}
 ALL = (0, 1, 2)
+PEERS = ("nats", "kafka")
 # JetStream is watched for longer: its elections take seconds, and loadgen retries only every 5 s.
 NATS_EXTRA_S = 9
 
@@ -35,7 +41,8 @@ class Event:
     # For Queen. The database's absence is added for the protocols that need it.
     wanted_s: dict[str, float]
     queen: Callable[[Bench], Queen] = Queen
-    has_peers: bool = False
+    peers: tuple[str, ...] = ()
+    has_clients_at_all: bool = False
     # It is watched for this long, and then until Kafka's clients have service.
     watch_s: float = 7.5
     waits_for_kafka: bool = True
@@ -43,6 +50,16 @@ class Event:
     may_fail_requests: bool = True
 
     def measure(self, name: str, bench: Bench) -> Iterator[Measured]:
+        """Each round has new servers. An outage is the median of its rounds, and a count is the highest."""
+        rounds = []
+        for _ in range(bench.rounds):
+            with tempfile.TemporaryDirectory(dir=bench.directory) as directory, contextlib.ExitStack() as running:
+                rounds.append(list(self._round(name, dataclasses.replace(bench, running=running, directory=pathlib.Path(directory)))))
+        for figures in zip(*rounds, strict=True):
+            worst, values = max(figures, key=lambda figure: (figure.is_lower_bound, figure.value)), [figure.value for figure in figures]
+            yield dataclasses.replace(worst, value=statistics.median(values), rounds=values) if worst.unit else worst
+
+    def _round(self, name: str, bench: Bench) -> Iterator[Measured]:
         is_queen = name == "queen"
         watch_s = max(bench.watch_s, self.watch_s + (NATS_EXTRA_S if name == "nats" else 0))
         absence_s, outages = self._watch(self.queen(bench) if is_queen else Peer(bench, name), watch_s, bench.patience_s)
@@ -60,7 +77,7 @@ class Event:
         yield Measured(FAULTY, sum(found.values()), at_most=0 if is_queen else None, note=listed(found))
 
     def _watch(self, system: System, watch_s: float, patience_s: float) -> tuple[float, dict[str, Outage]]:
-        probes = system.probes(self.has_tuned_client)
+        probes = system.probes_at_all() if self.has_clients_at_all else system.probes(self.has_tuned_client)
         for probe in probes.values():
             probe.begin()
         with self.fault(system) as absence_s:
@@ -80,12 +97,12 @@ def listed(counts: dict[str, int]) -> str:
 
 
 EVENTS = [
-    Event("restart", "A broker restarts", faults.restart, GRACEFUL, has_peers=True, watch_s=3, may_fail_requests=False),
-    Event("rolling", "All restart in turn", partial(faults.restart, servers=ALL), GRACEFUL, partial(Queen, first_stays_up=False), has_peers=True, watch_s=4),
-    Event("kill", "A broker is killed", faults.kill, HUNG | {KAFKA: 5.5}, has_peers=True),
-    Event("hang", "A broker hangs", faults.hang, HUNG, has_peers=True, has_tuned_client=True),
+    Event("restart", "A broker restarts", faults.restart, GRACEFUL | {KAFKA: 0.5}, peers=PEERS, watch_s=3, may_fail_requests=False),
+    Event("rolling", "All restart in turn", partial(faults.restart, servers=ALL), GRACEFUL, partial(Queen, first_stays_up=False), peers=PEERS, watch_s=4),
+    Event("kill", "A broker is killed", faults.kill, UNHARMED | {EPHEMERAL: 0.1, KAFKA: 0.5}, peers=PEERS),
+    Event("hang", "A broker hangs", faults.hang, HUNG | {KAFKA: 5.5}, peers=PEERS, has_tuned_client=True),
     Event("bulk", "It hangs with megabytes on their way to it", faults.hang_under_bulk, HUNG, waits_for_kafka=False),
-    Event("stutter", "It stands still for 200 ms of each second", faults.stutter, UNHARMED, has_peers=True, watch_s=5),
+    Event("stutter", "It stands still for 200 ms of each second", faults.stutter, UNHARMED, peers=PEERS, watch_s=5),
     Event("mesh-cut", "The mesh is cut between two brokers", faults.cut_mesh, UNHARMED | {EPHEMERAL: 6}, partial(Queen, has_mesh_relays=True), watch_s=12),
     Event("database-cut", "A broker loses its database", faults.cut_database, UNHARMED | {KAFKA: 15}, partial(Queen, relayed=(2,))),
     Event("stall", "A connection to PostgreSQL stalls", faults.stall_connection, UNHARMED | {DURABLE: 2, KAFKA: 2}, partial(Queen, relayed=(0,))),
@@ -95,9 +112,15 @@ EVENTS = [
     Event("failover", "It crashes, and its standby takes over", faults.fail_over, RECONNECTED, partial(Queen, relayed=ALL, has_standby=True)),
 ]
 
+AT_ALL = partial(Event, peers=("nats",), has_clients_at_all=True)
+EVENTS_AT_ALL = [
+    AT_ALL("calls-kill", "A broker is killed", faults.kill, {CALLS: 0.1, FROM_THIRD: 0.1, TO_THIRD: 0.2, GROUP: 1}, watch_s=3),
+    AT_ALL("calls-hang", "A broker hangs", faults.hang, {CALLS: 0.2, FROM_THIRD: 1, TO_THIRD: 2, GROUP: 10}, watch_s=6),
+]
+
 ROWS = [
     Row("events", event.name, event.title, partial(event.measure, system), system)
     for system in ("queen", "nats", "kafka")
-    for event in EVENTS
-    if system == "queen" or event.has_peers
+    for event in EVENTS + EVENTS_AT_ALL
+    if system == "queen" or system in event.peers
 ]
