@@ -1,6 +1,9 @@
 //! Clusters of brokers, and a PostgreSQL database for them.
 
+use std::net::TcpListener;
+
 pub use queen_testing::free_port;
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::common::{Broker, Connection, Database, Response, eventually};
@@ -54,6 +57,7 @@ pub fn start(node: &MeshNode<'_>, settings: &[(&str, &str)]) -> Broker {
 pub struct Cluster {
     /// The brokers in the order of their ids.
     pub brokers: Vec<Broker>,
+    mesh_ports: Vec<u16>,
 }
 
 impl Cluster {
@@ -79,7 +83,19 @@ impl Cluster {
             let peers: Vec<_> = ports.iter().copied().filter(|&port| port != ports[index]).collect();
             self::start(&MeshNode { id: &id, port: ports[index], peers: &peers }, settings)
         };
-        Self { brokers: (0..count).map(start).collect() }
+        Self { brokers: (0..count).map(start).collect(), mesh_ports: ports }
+    }
+
+    /// Kills the last broker. While the result holds its mesh port, the others do not know that it is dead, and it stays a member.
+    #[must_use]
+    pub fn kill_last_unnoticed(&mut self) -> TcpListener {
+        let (last, others) = self.brokers.split_last_mut().expect("a broker");
+        others.iter().for_each(|broker| broker.signal(Signal::STOP));
+        last.kill9();
+        let port = ("127.0.0.1", self.mesh_ports[others.len()]);
+        let held = eventually("its mesh port", || TcpListener::bind(port).ok());
+        others.iter().for_each(|broker| broker.signal(Signal::CONT));
+        held
     }
 }
 

@@ -145,7 +145,7 @@ fn a_node_that_was_down_learns_of_declarations_and_deletions() {
 fn a_declaration_names_unreachable_nodes_and_reaches_them_when_they_return() {
     let mut cluster = three_nodes(&[("QUEEN_EPHEMERAL_MEMBER_TTL_MS", "60000")]);
     let queue = unique("half-told");
-    cluster.brokers[2].kill9();
+    let port = cluster.kill_last_unnoticed();
     let mut client = cluster.brokers[0].connect();
     // The killed node stays a member until its TTL ends, but it cannot be reached.
     let body = json!({ "queue": queue, "options": { "maxLength": 7 } });
@@ -158,6 +158,7 @@ fn a_declaration_names_unreachable_nodes_and_reaches_them_when_they_return() {
     let answer = client.post("/api/v1/ephemeral/reset", json!({ "queue": queue }).to_string());
     assert_eq!(answer.failure(), (503, "ephemeral_forward_failed".to_owned()));
     assert!(answer.text().contains("queen-3"), "{}", answer.text());
+    drop(port);
     cluster.brokers[2].start_again();
     eventually("the declaration", || declared_max_length(&cluster.brokers[2], &queue));
 }
@@ -272,7 +273,7 @@ fn a_cluster_listing_names_the_nodes_that_did_not_answer() {
         cluster.brokers[0].connect().push_to(&queue, room, json!(room));
     }
     let gone = owned_partitions(&cluster.brokers[2], &queue).len();
-    cluster.brokers[2].kill9();
+    let _port = cluster.kill_last_unnoticed();
     for broker in &cluster.brokers[..2] {
         let depth = broker.connect().get(&format!("/api/v1/ephemeral/queues/{queue}/depth?cluster=true")).json();
         assert_eq!(depth["pending"], ROOMS.len() - gone, "{depth}");

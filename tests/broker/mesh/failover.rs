@@ -118,7 +118,7 @@ fn a_waiting_pop_survives_the_death_of_its_owner() {
 }
 
 #[test]
-fn acks_of_a_dead_owner_are_unavailable_and_the_others_succeed() {
+fn acks_of_an_unreachable_owner_are_unavailable_and_the_others_succeed() {
     let mut cluster = three_nodes(&[("QUEEN_EPHEMERAL_MEMBER_TTL_MS", "60000")]);
     let queue = PRESENCE;
     let mut client = cluster.brokers[1].connect();
@@ -126,7 +126,7 @@ fn acks_of_a_dead_owner_are_unavailable_and_the_others_succeed() {
         client.push_to(queue, room, json!(room));
         client.pop(&format!("queue={queue}&partition={room}&group=g"))[0].id.clone()
     });
-    cluster.brokers[2].kill9();
+    let _port = cluster.kill_last_unnoticed();
     let ids = ids.each_ref().map(String::as_str);
     assert_eq!(client.ack(queue, Some("g"), &ids, "completed"), ["acked", "unavailable"]);
     assert_eq!(client.ack(queue, Some("g"), &ids[1..], "completed"), ["unavailable"], "also if it is the only ack");

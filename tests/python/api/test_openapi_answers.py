@@ -26,6 +26,7 @@ UNSEEN = {
     "ResourceRights.denied[]": "needs a rule that denies; the tests of the facade have those",
     "Liveness.stalled": "needs a shard that stands still",
     "Liveness.stalled[]": "the same",
+    "MeshStatus.quiet[]": "needs a member that hangs; the tests of failover have those",
     "MeshStats.faults_by_reason[]": "needs a peer that breaks the protocol",
     "MeshStats.handshake_failures_by_reason[]": "needs a peer that fails its handshake",
 }

@@ -76,6 +76,9 @@ def ephemeral_queues_without_a_member(api):
     assert api.post("ephemeral/configure", {"queue": "jobs"})["failed"]
     api.get("ephemeral/queues?cluster=true")
     api.get("ephemeral/queues/jobs/depth?cluster=true")
+    pushes = [{"queue": "jobs", "partition": str(number), "messages": [{"payload": 1}]} for number in range(8)]
+    results = api.post("ephemeral/exchange", {"pushes": pushes})["pushes"]
+    api.post("ephemeral/push", next(push for push, result in zip(pushes, results, strict=True) if result.get("notSent")), status=503)
     api.delete("ephemeral/queue/jobs")
 
 

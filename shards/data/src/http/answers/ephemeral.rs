@@ -97,6 +97,7 @@ const PART_FAILED: Kind = shape(
         always("status", Count, "The HTTP status that it would have had alone."),
         always("error", Text, "What is wrong, for people."),
         always("code", Text, "The same for programs."),
+        super::errors::NOT_SENT,
     ],
 );
 

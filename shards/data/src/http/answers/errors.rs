@@ -9,21 +9,20 @@ use super::{
     },
 };
 
-const MEMBERS: &[Entry] = &[
-    always("error", Text, "What is wrong, for people."),
-    always("code", Text, "The same for programs."),
-    maybe(
-        "notSent",
-        Is(true),
-        "With `ephemeral_forward_failed`: the request has not reached its owner, and can be repeated.",
-    ),
-];
+const MEMBERS: &[Entry] =
+    &[always("error", Text, "What is wrong, for people."), always("code", Text, "The same for programs.")];
+
+pub(super) const NOT_SENT: Entry = maybe(
+    "notSent",
+    Is(true),
+    "With `ephemeral_forward_failed`: the request has not reached its owner, and can be repeated.",
+);
 
 const HINT: Entry = maybe("hint", Text, "What was probably meant.");
 
 const FAILED: Entry = maybe("success", Is(false), "Always false.");
 
-pub(crate) const ERROR: Kind = shape("Error", "An error.", &[AllOf(MEMBERS), HINT]);
+pub(crate) const ERROR: Kind = shape("Error", "An error.", &[AllOf(MEMBERS), HINT, NOT_SENT]);
 
 pub(crate) const CALL: Kind = shape(
     "CallError",
