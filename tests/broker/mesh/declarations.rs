@@ -97,7 +97,7 @@ fn a_group_is_deleted_on_every_node_or_the_error_names_the_one_that_was_not_reac
     for broker in &cluster.brokers {
         assert!(!has_group(broker, "debug") && has_group(broker, "main"));
     }
-    cluster.brokers[2].kill9();
+    let _port = cluster.kill_last_unnoticed();
     let partly = client.request("DELETE", &target("main"), b"");
     assert_eq!(partly.failure(), (503, "ephemeral_forward_failed".to_owned()));
     assert!(partly.text().contains("but not at queen-3"), "{}", partly.text());
