@@ -16,10 +16,10 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::select;
+use futures_util::{FutureExt, future::select};
 use queen_cluster::{Arrived, Pieces};
 use queen_coop as coop;
-use queen_fabric::port::Reply as ShardReply;
+use queen_fabric::{ShardId, port::Reply as ShardReply};
 use queen_ids::{PartitionKey, TenantId};
 use queen_listener::net::stream::Stream;
 use queen_runtime::{self as rt, Notify, Task, timeout};
@@ -154,6 +154,14 @@ impl Peers {
         self.unconfirmed.set(self.unconfirmed.get().saturating_add_signed(by));
     }
 
+    /// Makes two round trips to each shard. The first answer comes behind the messages of such pops, and the second behind their return.
+    async fn until_cancelled_pops_are_requeued(self: Rc<Self>) {
+        for shard in (0..self.lanes.shards() as ShardId).flat_map(|shard| [shard; 2]) {
+            let nothing = PartitionKey { tenant: TenantId::DEFAULT, queue: String::new(), partition: String::new() };
+            drop(self.lanes.ask_parked(shard, protocol::Ask::Inquire(Box::new(nothing))).await);
+        }
+    }
+
     /// Whether a request is the upgrade to a peer link. Always false on a node without a cluster.
     pub(crate) fn is_peer_link(&self, request: &HttpRequest<'_>) -> bool {
         self.node.cluster.is_some()
@@ -272,11 +280,17 @@ impl AcceptedLink {
     }
 
     /// The other node is quiet, so a call for one of its waiting workers would be lost. If it runs, it sends their pops again.
-    fn turn_workers_away(&self) {
+    fn turn_workers_away(self: &Rc<Self>) {
         let pops = Vec::from_iter(self.tasks.borrow_mut().extract_if(|_, (_, is_workers)| *is_workers));
+        // A pop may have messages on their way from its shard, which its retry must not overtake.
+        let requeued = Rc::clone(&self.peers).until_cancelled_pops_are_requeued().shared();
         for (id, task) in pops {
             drop(task);
-            self.answer(id, refusal(&ApiError::owner_moved()));
+            let requeued = requeued.clone();
+            self.spawn(id, false, async move |link| {
+                requeued.await;
+                link.answer(id, refusal(&ApiError::owner_moved()));
+            });
         }
     }
 
