@@ -1,6 +1,7 @@
 """The manifests in deploy/kubernetes, under the real controllers of Kubernetes."""
 
 import re
+import time
 
 import pytest
 from conftest import eventually
@@ -30,6 +31,10 @@ def settle(cluster, script):
     return [event[1:] for event in cluster.events]
 
 
+def wake_controller(cluster):
+    return cluster.call(STATEFUL_SET, "PATCH", {"metadata": {"annotations": {"second": str(int(time.time()))}}})
+
+
 def one_at_a_time(*numbers):
     return [(event, f"queen-{number}") for number in numbers for event in ("stopped", "ready")]
 
@@ -44,7 +49,8 @@ def test_a_rollout_waits_before_it_stops_the_next_broker(cluster):
     cluster.shell("kubectl apply -k deploy/kubernetes/io-uring")
     eventually("the first new pod", lambda: len(cluster.events) >= 2)
     cluster.head_start_s = ControlPlane.head_start_s
-    eventually("the next pod's stop", lambda: len(cluster.events) >= 3)
+    # The controller keeps one timer for the set, so by itself it may look only after twice minReadySeconds.
+    eventually("the next pod's stop", lambda: wake_controller(cluster) and len(cluster.events) >= 3)
     eventually("the other pods", lambda: len(cluster.events) == 6)
     assert [event[1:] for event in cluster.events] == one_at_a_time(2, 1, 0)
     assert cluster.events[2][0] - cluster.events[1][0] >= 40
