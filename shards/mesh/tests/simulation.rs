@@ -380,7 +380,8 @@ fn a_crash_is_known_at_once_as_long_as_there_is_a_witness() {
         world.network.crash(1);
         world.run_for(WITHIN_TTL_MS);
         assert_eq!(world.counts(), [(2, 0)].into(), "seed {seed}");
-        world.run_for(4_000 - WITHIN_TTL_MS);
+        // Its last heartbeat may have been on its way.
+        world.run_for(4_000 + NORMAL_DELAYS_MS.0 - WITHIN_TTL_MS);
         world.check();
     }
 }
