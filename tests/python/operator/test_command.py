@@ -344,6 +344,8 @@ def test_tail_shows_kafkas_records(nodes, clis):
 
 @pytest.mark.full
 def test_tail_passes_aborted_records_and_waits_for_an_open_transaction(nodes, clis, queue):
+    # The producer keeps its first coordinator.
+    eventually("one Kafka cluster", lambda: all(node.connect().broker_ids() == [1, 2, 3] for node in nodes))
     ok(nodes[0].connect().create(queue, width=1))
     producer = Producer(Brokers(nodes, queue)).start()
     for values, commits in ([b"1", b"2"], True), ([b"0"] * 9, False), ([b"3"], True):
