@@ -1,17 +1,14 @@
-//! POST fetch: reads messages at given offsets, or finds offsets by time. No lease, cursor or consumer group is involved.
+//! POST fetch: reads messages at given offsets. No lease, cursor or consumer group is involved.
+//!
+//! The route has two more forms, which are passed on: a search [by time](by_time), and a watch, in [`topics`](super::topics).
+
+mod by_time;
 
 use std::{rc::Rc, sync::Arc};
 
 use queen_auth::{Flow, Operation, Quota};
-use queen_contracts::queries::reads::FindSegmentAt;
 use queen_ids::TenantId;
-use queen_model::{
-    id::PartitionId,
-    kafka::time::TimeTarget,
-    request::{Answer, FetchEntry, FetchError, FetchRequest, Fetched, QueueIds, Request},
-    segment::SegmentError,
-};
-use queen_runtime as rt;
+use queen_model::request::{Answer, FetchEntry, FetchError, FetchRequest, Fetched, QueueIds, Request};
 use queen_wire::{
     durable::{FetchFrom, parse_fetch},
     json::write::member,
@@ -23,7 +20,7 @@ use super::{
     render::{Payloads, append_records},
 };
 use crate::{
-    http::handler::{ApiError, Call, Edge, Frame, HandlerResult, Reply, ResponseBuffer, Route, Work, append_array},
+    http::handler::{ApiError, Call, Edge, Frame, HandlerResult, ResponseBuffer, Route, Work, append_array},
     shard::protocol::payload_of,
 };
 
@@ -55,9 +52,6 @@ struct Position {
     from: FetchFrom,
     max_bytes: u64,
 }
-
-/// The offset and the timestamp of the record that a search by time has found, if any.
-type Found = Result<Option<(u64, i64)>, SegmentError>;
 
 impl Edge {
     pub(crate) fn fetch(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
@@ -117,31 +111,6 @@ impl Edge {
     pub(super) async fn fetch_bounds(&self, request: FetchRequest) -> Result<Vec<Fetched>, ApiError> {
         let request = Request::Fetch(FetchRequest { max_bytes: 0, ..request });
         Ok(payload_of!(Answer::Fetched, self.ask_log(request).await?))
-    }
-
-    /// Searches one partition after the other, so that few segments are in memory.
-    async fn search_by_time(&self, plan: &FetchPlan) -> Result<Reply, ApiError> {
-        let bounds = self.fetch_bounds(plan.request(0, 0)).await?;
-        let mut found = Vec::with_capacity(bounds.len());
-        for (position, fetched) in plan.positions.iter().zip(&bounds) {
-            found.push(match fetched.partition.zip(position.time_target()) {
-                Some((partition, target)) => self.find_by_time(partition, target).await?,
-                None => Ok(None),
-            });
-        }
-        Ok(Reply::object(200, |body| {
-            let results = plan.positions.iter().zip(&bounds).zip(&found);
-            append_array(body, "entries", results, |body, ((position, fetched), found)| {
-                position.append_found(body, fetched, found)
-            });
-        }))
-    }
-
-    async fn find_by_time(&self, partition: PartitionId, target: TimeTarget) -> Result<Found, ApiError> {
-        let read = self.store.query_with_room(FindSegmentAt { partition, target });
-        let (segments, _room) = read.await.map_err(|failure| ApiError::failed(&failure))?;
-        let found = rt::offload(move || target.find_in(&segments)).await;
-        Ok(found.inspect_err(|error| tracing::error!(%partition, %error, "cannot search a damaged segment")))
     }
 }
 
@@ -206,14 +175,6 @@ impl FetchPlan {
 }
 
 impl Position {
-    fn time_target(&self) -> Option<TimeTarget> {
-        match self.from {
-            FetchFrom::Offset(_) => None,
-            FetchFrom::Time(time_ms) => Some(TimeTarget::From(time_ms)),
-            FetchFrom::LatestTime => Some(TimeTarget::Latest),
-        }
-    }
-
     /// Appends the members that every entry has.
     fn append(&self, body: &mut Vec<u8>, fetched: &Fetched, append_records: impl FnOnce(&mut Vec<u8>)) {
         member(body, "queue").text(&self.queue);
@@ -221,22 +182,6 @@ impl Position {
         member(body, "records").elements(append_records);
         member(body, "highWatermark").number(fetched.high_watermark);
         member(body, "logStartOffset").number(fetched.watermarks.log_start);
-    }
-
-    /// Appends the members of an entry that has searched by time.
-    fn append_found(&self, body: &mut Vec<u8>, fetched: &Fetched, found: &Found) {
-        self.append(body, fetched, |_| {});
-        append_ends(body, fetched);
-        match found {
-            _ if fetched.error == Some(FetchError::Unknown) => member(body, "error").plain(UNKNOWN),
-            Err(_) => member(body, "error").plain(CORRUPT),
-            Ok(found) => member(body, "found").or_null(*found, |value, (offset, time_ms)| {
-                value.object(|body| {
-                    member(body, "offset").number(offset);
-                    member(body, "timestamp").signed(time_ms);
-                });
-            }),
-        }
     }
 }
 
