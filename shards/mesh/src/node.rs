@@ -301,8 +301,7 @@ impl Node {
     pub fn dial_failed(&mut self, peer: usize, is_refused: bool, now_ms: u64) {
         let jitter = self.jitter();
         self.outbound[peer].ended(false, self.config.legacy, jitter, now_ms);
-        self.membership.dial_failed(peer);
-        self.membership.set_refuses(peer, is_refused);
+        self.membership.dial_failed(peer, is_refused);
         self.update_members(now_ms);
     }
 

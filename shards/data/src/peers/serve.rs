@@ -155,6 +155,7 @@ impl Peers {
     }
 
     /// Makes two round trips to each shard. The first answer comes behind the messages of such pops, and the second behind their return.
+    /// Awaiting a cancelled pop would not do: that of a sharded queue is at several shards.
     async fn until_cancelled_pops_are_requeued(self: Rc<Self>) {
         for shard in (0..self.lanes.shards() as ShardId).flat_map(|shard| [shard; 2]) {
             let nothing = PartitionKey { tenant: TenantId::DEFAULT, queue: String::new(), partition: String::new() };

@@ -182,9 +182,9 @@ impl Membership {
     }
 
     /// A configured peer could not be connected to.
-    pub(crate) fn dial_failed(&mut self, peer: usize) {
+    pub(crate) fn dial_failed(&mut self, peer: usize, is_refused: bool) {
         if let Some(peer) = self.configured.get_mut(peer) {
-            peer.has_failed = true;
+            (peer.has_failed, peer.refuses) = (true, is_refused);
         }
     }
 

@@ -16,7 +16,7 @@ use super::{KnownPeer, Membership};
 /// How long a member has to be unheard before calls go around it.
 pub const QUIET_MS: u64 = 100;
 
-/// The time between heartbeats while calls have deadlines. It costs about 1 % of a core.
+/// The time between heartbeats while calls have deadlines. It costs about 1.5 % of a core.
 const FAST_HEARTBEAT_MS: u64 = QUIET_MS / 4;
 
 /// How long heartbeats stay frequent after a call with a deadline.
