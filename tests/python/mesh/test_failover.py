@@ -6,10 +6,12 @@ import contextlib
 import itertools
 import json
 import re
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from budget import share_s
 from call_sites import API, LONG_MS, Calls, brokers, queue_of, reason, wait_for_members
 from conftest import Broker, eventually, eventually_async, free_ports
 from credentials import certify
@@ -249,3 +251,42 @@ async def test_stalls_resets_and_firewalls_move_no_partition_reorder_nothing_and
         assert set(runs.values()) == {1}
         # A reset may repeat the delivery that it interrupts.
         assert list(dict.fromkeys(plain)) == sorted(set(plain))
+
+
+@pytest.mark.full
+async def test_false_alarms_about_a_consumers_broker_reorder_no_busy_queue(tmp_path):
+    """An alarm turns that broker's pops away, also one whose messages are on their way from another shard."""
+    heard, got, sent = threading.Event(), collections.defaultdict(list), collections.defaultdict(list)
+
+    async def repeat(operation, *args):
+        while True:
+            await operation(*args)
+
+    async def push_next(queue):
+        sent[queue].append(len(sent[queue]))
+        await producer.push_ephemeral(queue, sent[queue][-1])
+
+    async def pop(queue):
+        got[queue] += [message.payload for message in await consumer.pop_ephemeral(queue, wait=1, auto_ack=True, batch=20)]
+
+    async def keep_heartbeats_frequent():
+        with contextlib.suppress(Error):
+            await producer.call("unserved", 0, deadline=0.1)
+
+    heard.set()
+    with Firewall(tmp_path, 3) as firewall:
+        for relay in firewall.mesh[1, 0], firewall.mesh[1, 2]:
+            relay.send_request = lambda connection, data: heard.wait() and connection.server.sendall(data)
+        queues = [queue_of(firewall.nodes[0]) for _ in range(12)]
+        async with contextlib.AsyncExitStack() as load:
+            producer, consumer = [await load.enter_async_context(patient(node.url)) for node in firewall.nodes[:2]]
+            for operation in [keep_heartbeats_frequent], *itertools.product([pop, push_next], queues):
+                await load.enter_async_context(running(repeat(*operation)))
+            end_s = time.monotonic() + max(5, share_s())
+            while time.monotonic() < end_s:
+                heard.clear()
+                await asyncio.sleep(0.14)
+                heard.set()
+                await asyncio.sleep(0.05)
+        assert "queen-1 is quiet" in firewall.nodes[0].output_text()
+        assert all(got[queue] and got[queue] == sent[queue][: len(got[queue])] for queue in queues)
