@@ -3,18 +3,20 @@
 
 use crate::{
     Log,
-    appends::produce::{BatchState, ProduceOp, Sender},
-    kafka::kafka_transactions::TransactionsJob,
+    appends::{
+        produce::{BatchState, ProduceOp},
+        senders::Sender,
+    },
+    features::{
+        kafka_transactions::TransactionsJob,
+        transactions::{bundles::Member, transaction::Stage},
+    },
     ops::{
         jobs::Job,
         kind::{AckState, Kind, PartState},
         operations::{Op, OpKey, Wait},
     },
-    transactions::transaction::Stage,
-    writes::{
-        batch::{AppendPlan, CursorPlan, PopPlan, WritePurpose},
-        bundles::Member,
-    },
+    writes::batch::{AppendPlan, CursorPlan, PopPlan, WritePurpose},
 };
 
 /// The writes that are planned or in commit, in batches and in bundles.

@@ -25,27 +25,24 @@
 //! its module, and the steps change them through its methods. A new concern gets a part of its own, and its rules go
 //! into `check_invariants`, which the simulation calls between turns.
 
-mod admin;
 mod appends;
-mod bounds;
 mod changed_queues;
 #[cfg(feature = "invariants")]
 mod check;
+mod features;
 mod groups;
-mod kafka;
 mod meter;
 mod ops;
+mod outcomes;
 mod peers;
 mod pops;
 pub mod queue_meters;
 mod reads;
 pub mod replays;
 mod reports;
-mod retention;
 mod rights;
 mod rows;
-mod timers;
-mod transactions;
+mod topics;
 mod writes;
 
 use std::{mem, ops::ControlFlow, sync::Arc};
@@ -66,14 +63,16 @@ use self::{
         produce::{ProduceOp, ProduceQueues},
         push_order::PushOrder,
     },
-    bounds::counts::Bounds,
-    groups::{changes::ChangeOp, group::Group, members::KafkaMembers},
-    kafka::{
+    features::{
+        admin::groups::ChangeOp,
+        bounds::counts::Bounds,
         kafka_transactions::{KafkaTransactions, Task},
-        losses::Losses,
+        retention::Retention,
         share::ShareOp,
-        topics::{CreateTopicOp, TopicOp, Topics},
+        timers::Timers,
+        transactions::{bundles::Bundles, locks::Locks, transaction::TransactionOp},
     },
+    groups::{group::Group, members::KafkaMembers},
     ops::{
         clock::StoreClock,
         deadlines::Deadlines,
@@ -82,28 +81,28 @@ use self::{
         operations::Operations,
         waitlists::Waitlists,
     },
-    peers::{log_ends::DeferredEnds, refresh::Refresh, turns::Turns},
+    peers::{log_ends::DeferredEnds, refresh::Refresh, starts::RecentStarts},
     pops::{
         ack_retries::LateAcks, herd::Herd, listings::Listings, moving::MovingCursors, renewal::Renewals,
         shared::decoded::DecodedSpans,
     },
     reads::{answer_room::AnswerRoom, read_ahead::ReadAhead},
     reports::Reports,
-    retention::Retention,
     rows::{
         cache::Cache,
         doomed::Doomed,
+        losses::Losses,
         room::RowMemory,
         table::{GroupSlot, Table},
     },
-    timers::Timers,
-    transactions::{locks::Locks, transaction::TransactionOp},
+    topics::{CreateTopicOp, TopicOp, Topics},
     writes::{
-        bundles::Bundles,
         commits::Commits,
-        pacing::{Class, Pacing},
+        pacing::{Class, Pacing, clients_rows},
+        turns::Turns,
     },
 };
+
 pub use self::{
     ops::operations::OpKey,
     peers::hints::{News, PartitionName, PeerHint},
@@ -162,6 +161,7 @@ pub struct Log<T> {
     leases: Leases,
     room: RowMemory,
     doomed: Doomed,
+    recent_starts: RecentStarts,
     bounds: Bounds,
     topics: Topics,
     kafka_members: KafkaMembers,
@@ -280,6 +280,7 @@ impl<T: Copy> Log<T> {
             leases: Leases::default(),
             room: RowMemory::new(config.cache_bytes),
             doomed: Doomed::default(),
+            recent_starts: RecentStarts::default(),
             bounds: Bounds::default(),
             topics: Topics::default(),
             kafka_members: KafkaMembers::default(),
@@ -671,25 +672,8 @@ impl<T: Copy> Log<T> {
         }
     }
 
-    /// Answers an operation that has timed out or was cancelled. If it waits for messages, it gets what there is;
-    /// otherwise it fails.
-    fn finish_early(&mut self, key: OpKey) {
-        let Some(op) = self.ops.get_mut(key).filter(|op| !op.committing) else { return };
-        let answer = match &mut op.kind {
-            Kind::Ack(_) => return self.ack_timed_out(key),
-            Kind::Produce(produce) => produce.answer(),
-            Kind::Share(share) => share.cut_short("no answer in time".into()),
-            Kind::Pop(pop) if pop.request.wait_ms > 0 => Answer::Popped(pop.empty()),
-            Kind::Fetch(fetch) if fetch.request.max_wait_ms > 0 && !fetch.last.is_empty() => {
-                Answer::Fetched(mem::take(&mut fetch.last))
-            }
-            _ => Answer::Failed(Failure::Unavailable("no answer in time".into())),
-        };
-        self.finish(key, answer);
-    }
-
     fn start(&mut self, job: Job, work: Work) -> JobId {
-        self.pacing.note_written(timers::clients_rows(&work), self.mono_us);
+        self.pacing.note_written(clients_rows(&work), self.mono_us);
         self.jobs.start(job, work, self.mono_us)
     }
 
@@ -723,5 +707,9 @@ impl<T: Copy> Log<T> {
 
     fn new_version(&mut self) -> i64 {
         (self.draw() >> 1) as i64
+    }
+
+    pub(crate) fn encrypts(&self, queue: &QueueRow) -> bool {
+        self.requires_encryption || queue.options.encryption_enabled
     }
 }

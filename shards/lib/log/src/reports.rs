@@ -16,7 +16,7 @@ use crate::{
     appends::routing::HiddenPushes,
     changed_queues::ChangedQueues,
     meter::HashMap,
-    peers::hints::News,
+    peers::hints::{News, PartitionName},
     queue_meters::QueueMeters,
     reads::damage::{DamageReports, DamagedSegment},
     replays::Replays,
@@ -162,5 +162,23 @@ impl<T: Copy> Log<T> {
     #[must_use]
     pub fn delivery_latencies(&self) -> &Latencies {
         &self.reports.delivery_latencies
+    }
+
+    /// Announces to other brokers that a partition has messages to pop.
+    pub(crate) fn tell_available(&mut self, partition: PartitionSlot) {
+        if self.config.tells {
+            self.tell(News::Available { partition: self.partition_name(partition), end: self.cache[partition].next });
+        }
+    }
+
+    pub(crate) fn partition_name(&self, slot: PartitionSlot) -> PartitionName {
+        let queue = &self.cache.queue_of(slot).row;
+        PartitionName { tenant: queue.tenant, queue: Arc::clone(&queue.name), name: Arc::clone(&self.cache[slot].name) }
+    }
+
+    pub(crate) fn tell(&mut self, news: News) {
+        if self.config.tells {
+            self.reports.add_news(news);
+        }
     }
 }

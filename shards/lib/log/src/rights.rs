@@ -10,7 +10,6 @@ use queen_model::{
     clearance::{Clearance, Operation, Resource},
     id::PartitionId,
     request::{Answer, Failure, PushPart, PushRequest},
-    store::Load,
 };
 
 use crate::{
@@ -124,20 +123,5 @@ impl<T: Copy> Log<T> {
 
     pub(crate) fn may_read(&self, queue: QueueSlot, clearance: &Clearance) -> bool {
         clearance.allows(Operation::Read, Resource::Topic(&self.cache[queue].row.name))
-    }
-
-    /// Finds the queue of a tenant's partition in the cache, or starts reading it.
-    pub(crate) fn resolve_queue_of(&mut self, key: OpKey, tenant: TenantId, id: PartitionId) -> Resolution<QueueSlot> {
-        let load = Load::PartitionById(id);
-        if self.is_absent(key, &load) {
-            return Resolution::Absent;
-        }
-        let Some(partition) = self.cache.partition_by_id(id) else {
-            self.need(key, load);
-            return Resolution::Pending;
-        };
-        self.hold_partition(key, partition);
-        let queue = self.cache[partition].queue;
-        if self.cache[queue].row.tenant == tenant { Resolution::Found(queue) } else { Resolution::Absent }
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use queen_ids::TenantId;
-use queen_model::{options::QueueOptions, row::QueueRow};
+use queen_model::options::QueueOptions;
 
 use crate::{
     Log,
@@ -21,10 +21,6 @@ impl<T: Copy> Log<T> {
     #[must_use]
     pub fn is_known_as_encrypted(&self, tenant: TenantId, name: &Arc<str>) -> bool {
         self.cache.queue(tenant, name).is_some_and(|queue| self.cache[queue].may_be_encrypted)
-    }
-
-    pub(crate) fn encrypts(&self, queue: &QueueRow) -> bool {
-        self.requires_encryption || queue.options.encryption_enabled
     }
 
     /// Finds a queue by name. If it does not exist, it is created with encryption.

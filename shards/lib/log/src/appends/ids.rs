@@ -16,7 +16,7 @@ use crate::{
     Log,
     meter::{HashMap, HashSet},
     ops::operations::OpKey,
-    rows::table::PartitionSlot,
+    rows::{resolve::newest_below, table::PartitionSlot},
 };
 
 /// How much more the clocks may differ than has been observed.
@@ -198,6 +198,18 @@ impl<T: Copy> Log<T> {
             if complete {
                 self.cache[key].index.mark_complete();
             }
+        }
+    }
+
+    /// Fills the gap that other brokers' segments have left in the index of ids. The first row is the one before them.
+    pub(crate) fn index_foreign(&mut self, slot: PartitionSlot, mut rows: Vec<IndexRow>) {
+        let row = &self.cache[slot];
+        if self.cache[row.queue].row.options.dedup_window_s > 0
+            && rows.len() > 1
+            && rows.last().is_some_and(|newest| newest.next == row.index.from())
+        {
+            rows.reverse();
+            self.take_indexes(&newest_below(row.id, row.index.from()), &rows, &[]);
         }
     }
 }

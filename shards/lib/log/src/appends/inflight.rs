@@ -10,7 +10,7 @@ use crate::{
     Log,
     ops::operations::{OpKey, Wait},
     rows::table::PartitionSlot,
-    writes::{batch::AppendPlan, direct::Route},
+    writes::direct::Route,
 };
 
 /// The appends of a partition that are being built or in commit.
@@ -124,21 +124,6 @@ impl<T: Copy> Log<T> {
         let at = plan.appends.binary_search_by_key(&partition.id, |append| append.id).expect("it is in that commit");
         let ids = &plan.appends[at].ids;
         !ids.is_empty() && records.hashes.iter().any(|hash| *hash != 0 && ids.contains_key(hash))
-    }
-
-    /// Handles an append that was not written. The pushes in it and in the segment that follows it are planned again,
-    /// after the partition's row was read.
-    pub(crate) fn append_failed(&mut self, append: AppendPlan) {
-        let key = append.partition;
-        let partition = &mut self.cache[key];
-        partition.inflight.not_written();
-        partition.stale = true;
-        self.return_parts(append);
-        if let Some(append) = self.commits.remove_chained(key) {
-            self.cache[key].inflight.not_written();
-            self.return_parts(append);
-        }
-        self.append_is_over(key);
     }
 }
 

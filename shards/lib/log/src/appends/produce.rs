@@ -21,13 +21,14 @@ use queen_model::{
     store::Load,
 };
 
-use super::producer_state::ProducerState;
+use super::{
+    producer_state::ProducerState,
+    senders::{Admissions, Sender},
+};
 use crate::{
     Log, StepResult,
-    kafka::kafka_transactions::{Admissions, Markers},
     ops::operations::OpKey,
-    peers::catch_up::ReadFor,
-    rows::{resolve::Resolution, table::PartitionSlot},
+    rows::{catch_up::ReadFor, resolve::Resolution, table::PartitionSlot},
     writes::{
         batch::{MessagePlan, PartPlan},
         direct::Route,
@@ -40,16 +41,6 @@ pub(crate) struct ProduceOp {
     pub(crate) request: ProduceRequest,
     pub(crate) parts: Vec<BatchState>,
     pub(crate) sender: Sender,
-}
-
-/// Who the batches of an operation are from.
-#[derive(Debug)]
-pub(crate) enum Sender {
-    /// A client that has named no transaction.
-    Plain,
-    Transactional(Box<Admissions>),
-    /// The log itself: they are markers.
-    Finisher(Box<Markers>),
 }
 
 /// What a batch is to its producer's transactions.

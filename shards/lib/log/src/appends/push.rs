@@ -403,7 +403,7 @@ impl AppendPlan {
         MessagePlan::New { offset }
     }
 
-    pub(super) fn id_at(&self, at: u32) -> Option<&[u8]> {
+    pub(crate) fn id_at(&self, at: u32) -> Option<&[u8]> {
         let at = at as usize;
         let start = if at == 0 { 0 } else { self.ends[at - 1] as usize };
         decode(&self.bytes.records()[start..self.ends[at] as usize])?.0.id

@@ -102,4 +102,20 @@ impl<T: Copy> Log<T> {
     pub fn take_hidden_pushes(&mut self) -> Vec<HiddenPush> {
         mem::take(&mut self.reports.hidden_pushes().untaken)
     }
+
+    /// Finds the partition that a part of a push goes to, and creates what is missing. It is only absent if the part
+    /// demands a queue that is gone, or may not create it.
+    pub(crate) fn resolve_part(&mut self, key: OpKey, tenant: TenantId, part: &PushPart) -> Resolution<PartitionSlot> {
+        let queue = match part.queue_id {
+            Some(id) => self.resolve_queue_with_id(key, tenant, &part.queue, id),
+            None if part.must_exist => self.resolve_queue(key, tenant, &part.queue, false),
+            None if part.was_encrypted => self.resolve_or_create_encrypted(key, tenant, &part.queue),
+            None => self.resolve_queue(key, tenant, &part.queue, true),
+        };
+        match queue {
+            Resolution::Found(queue) => self.resolve_pushed(key, queue, &part.partition, true),
+            Resolution::Pending => Resolution::Pending,
+            Resolution::Absent => Resolution::Absent,
+        }
+    }
 }

@@ -8,17 +8,13 @@ use std::sync::Arc;
 
 use queen_ids::TenantId;
 use queen_model::{
-    kafka::groups::{GroupId, GroupJob, GroupOutcome},
+    kafka::groups::GroupId,
     request::{Answer, Failure},
-    store::{Admin, JobId, Load},
+    store::{JobId, Load},
 };
 
 use super::facades::Facades;
-use crate::{
-    Log, StepResult,
-    meter::HashMap,
-    ops::{kind::Kind, operations::OpKey},
-};
+use crate::{Log, StepResult, meter::HashMap, ops::operations::OpKey};
 
 /// The age at which the store is asked again, and at which operations wait for its answer.
 pub(crate) const REFRESH_US: u64 = 1_000_000;
@@ -99,24 +95,5 @@ impl<T: Copy> Log<T> {
         for key in of_group.map(|(key, _)| key).collect::<Vec<_>>() {
             self.forget_cursors(key);
         }
-    }
-
-    pub(crate) fn group_job_done(&mut self, key: OpKey, outcome: GroupOutcome) {
-        if let GroupOutcome::Written { changed, .. } | GroupOutcome::Adopted { changed, .. } = &outcome {
-            for changed in changed {
-                self.note_committed_offsets(key, changed);
-                self.group_changed(changed);
-            }
-        }
-        if matches!(&outcome, GroupOutcome::Unstable(staged) if !staged.is_empty()) {
-            self.kafka_transactions.expect_unfinished();
-        }
-        if let Some(Kind::Admin(Admin::KafkaGroups(job))) = self.ops.get(key).map(|op| &op.kind)
-            && let (GroupJob::Write(write), GroupOutcome::Written { .. }) = (&**job, &outcome)
-        {
-            let (group, has_members) = (write.group.clone(), write.presence.members > 0);
-            self.note_members(group, has_members, self.jobs.last());
-        }
-        self.finish(key, Answer::KafkaGroups(outcome));
     }
 }

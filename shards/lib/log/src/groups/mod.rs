@@ -8,4 +8,6 @@ pub(crate) mod members;
 mod queue_mode;
 pub(crate) mod scan;
 pub(crate) mod timed;
+mod times;
 pub(crate) mod unread;
+mod waiting;

@@ -11,17 +11,10 @@
 
 use queen_model::store::JobId;
 
-use crate::{
-    Log,
-    groups::group::{CursorState, Group, Position},
-};
+use crate::Log;
 
 /// Without a reading for this long, the store is asked for its time explicitly: its clock may have been set.
 const READING_MAX_AGE_US: u64 = 10_000_000;
-
-/// All leases are checked when the store's clock was set back by more than this. The normal drift between two clocks is
-/// smaller.
-const CLOCK_STEP_US: i64 = 1_000_000;
 
 /// The estimate of the store's time.
 #[derive(Debug, Default)]
@@ -89,6 +82,10 @@ impl StoreClock {
         mono_us > self.last_reading_us + READING_MAX_AGE_US
     }
 
+    pub(crate) fn note_read_by(&mut self, job: JobId) {
+        self.read_by = self.read_by.max(job);
+    }
+
     /// Whether this job or a later one has brought a reading.
     pub(crate) fn was_read_since(&self, job: JobId) -> bool {
         self.read_by >= job
@@ -111,18 +108,6 @@ impl StoreClock {
 }
 
 impl<T: Copy> Log<T> {
-    /// Takes the store's time from the outcome that is being processed.
-    pub(crate) fn read_clock(&mut self, store_us: i64) {
-        self.clock.read_by = self.clock.read_by.max(self.jobs.current());
-        if let Some(back_us) = self.clock.read(store_us, self.jobs.current_started_us(), self.mono_us) {
-            // Whatever other brokers write from now on has timestamps that are earlier by this much.
-            self.refresh.rewind(back_us);
-            if back_us > CLOCK_STEP_US {
-                self.shorten_leases();
-            }
-        }
-    }
-
     /// Tells the log that the store's clock was set back by at most this much. It may be set forward again before any
     /// outcome shows that, and what other brokers have written meanwhile would look old.
     pub fn store_clock_was_set_back(&mut self, back_us: i64) {
@@ -133,34 +118,6 @@ impl<T: Copy> Log<T> {
     #[must_use]
     pub fn store_time_us(&self, mono_us: u64) -> Option<i64> {
         self.clock.is_known().then(|| self.clock.now_us(mono_us))
-    }
-
-    /// Shortens leases that were granted before the store's clock was set back, so that they last no longer than
-    /// intended.
-    fn shorten_leases(&mut self) {
-        let latest_us = self.clock.latest_us(self.mono_us);
-        let mut shortened = Vec::new();
-        for (group, Group { cursors, spans, .. }) in self.groups.iter_mut() {
-            for (&partition, cursor) in cursors {
-                if let CursorState::Row(Position { lease: Some(lease), .. }) = &mut cursor.state
-                    && lease.shortened(latest_us) != *lease
-                {
-                    *lease = lease.shortened(latest_us);
-                } else if !spans.shorten(partition, latest_us) {
-                    continue;
-                }
-                cursor.is_shortened = true;
-                shortened.push((group, partition));
-            }
-        }
-        // In an order that does not depend on hashing, so that simulations are reproducible.
-        shortened.sort_unstable();
-        for (group, partition) in shortened {
-            self.evaluate(group, partition);
-        }
-        for group in self.groups.iter().map(|(group, _)| group).collect::<Vec<_>>() {
-            self.change_unread(group, |unread| unread.pass_time(i64::MAX));
-        }
     }
 }
 

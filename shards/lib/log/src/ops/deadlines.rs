@@ -46,7 +46,7 @@ impl Deadlines {
         self.groups.remove(&(at_us, group));
     }
 
-    fn pop_deadline(&mut self, now_us: u64) -> Option<OpKey> {
+    pub(crate) fn pop_deadline(&mut self, now_us: u64) -> Option<OpKey> {
         let &(at_us, key) = self.ops.first()?;
         (at_us <= now_us).then(|| {
             self.ops.pop_first();
@@ -54,47 +54,21 @@ impl Deadlines {
         })
     }
 
-    fn pop_wakeup(&mut self, now_us: u64) -> Option<OpKey> {
+    pub(crate) fn pop_wakeup(&mut self, now_us: u64) -> Option<OpKey> {
         let &(at_us, key) = self.wakeups.first()?;
         (at_us <= now_us).then(|| {
             self.wakeups.pop_first();
             key
         })
     }
+
+    pub(crate) fn pop_group(&mut self, now_us: i64) -> Option<GroupSlot> {
+        self.groups.first().filter(|&&(at_us, _)| at_us <= now_us)?;
+        self.groups.pop_first().map(|(_, group)| group)
+    }
 }
 
 impl<T: Copy> Log<T> {
-    pub(crate) fn pass_deadlines(&mut self) {
-        while let Some(key) = self.deadlines.pop_deadline(self.mono_us) {
-            if !self.extend_for_first_read(key) {
-                self.finish_early(key);
-            }
-        }
-        while let Some(key) = self.deadlines.pop_wakeup(self.mono_us) {
-            self.ops.make_ready(key);
-        }
-        let now_us = self.now_us();
-        while let Some(&(at_us, group)) = self.deadlines.groups.first()
-            && at_us <= now_us
-        {
-            self.deadlines.groups.pop_first();
-            self.evaluate_timed(group, now_us);
-        }
-    }
-
-    /// Checks the candidates of a group whose time has come.
-    fn evaluate_timed(&mut self, group: GroupSlot, now_us: i64) {
-        self.groups[group].timer_us = None;
-        while let Some((at_us, partition)) = self.groups[group].timed.first()
-            && at_us <= now_us
-        {
-            // The partition becomes ready or gets a later time, because both are computed from the same clock.
-            self.evaluate(group, partition);
-        }
-        self.change_unread(group, |unread| unread.pass_time(now_us));
-        self.set_group_timer(group);
-    }
-
     /// Sets the group's timer to the time at which its next candidate becomes ready.
     pub(crate) fn set_group_timer(&mut self, group: GroupSlot) {
         let Some(at_us) = self.groups[group].timed_us() else { return };

@@ -14,13 +14,15 @@ use queen_model::{
 
 use super::operations::{OpKey, Wait};
 use crate::{
-    kafka::kafka_transactions::TransactionsJob,
+    features::{
+        kafka_transactions::TransactionsJob,
+        retention::RetentionJob,
+        transactions::{bundles::BundlePlan, key_reads::KeyReads},
+    },
     meter::{HashMap, HashSet},
     reads::bucket_outage::BucketOutage,
-    retention::RetentionJob,
     rows::shrink,
-    transactions::key_reads::KeyReads,
-    writes::{batch::Plan, bundles::BundlePlan, pacing::Class},
+    writes::{batch::Plan, pacing::Class},
 };
 
 /// Maximum number of rows that one piece of work creates.

@@ -17,19 +17,15 @@ use queen_model::{
 use super::waitlists::Awaited;
 use crate::{
     appends::{produce::ProduceOp, pushed_batches::Verdicts},
-    groups::changes::ChangeOp,
-    kafka::{
-        kafka_transactions::Task,
-        share::ShareOp,
-        topics::{CreateTopicOp, TopicOp},
+    features::{
+        admin::groups::ChangeOp, kafka_transactions::Task, share::ShareOp, transactions::transaction::TransactionOp,
     },
     pops::{
-        ack_retries::Retries, ack_search::AckSearch, discovery::Discovery, renewal::RenewOp,
+        ack_retries::Retries, ack_search::AckSearch, discovery::Discovery, progress::FirstRead, renewal::RenewOp,
         shared::extend::SpanExtension,
     },
-    reads::first_read::FirstRead,
     rows::table::GroupSlot,
-    transactions::transaction::TransactionOp,
+    topics::{CreateTopicOp, TopicOp},
 };
 
 /// The kind of an operation, with its state.

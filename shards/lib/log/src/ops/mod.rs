@@ -2,7 +2,6 @@
 
 pub(crate) mod clock;
 pub(crate) mod deadlines;
-mod done;
 pub(crate) mod jobs;
 pub(crate) mod kind;
 pub(crate) mod operations;

@@ -6,23 +6,25 @@ use std::{collections::VecDeque, hash::Hash, mem, sync::Arc};
 use queen_coop as coop;
 use queen_ids::TenantId;
 use queen_model::{
-    id::{PartitionId, QueueId},
+    id::{PartitionId, QueueId, Uuid},
     kafka::{groups::GroupId, transactions::TransactionalId},
+    key::KeyName,
     request::Answer,
     segment::Format,
     store::{JobId, Load},
+    stream::StateOwner,
+    timer::TimerName,
+    transaction::Receipt,
 };
 
 use super::kind::Kind;
 use crate::{
     appends::ids::{Originals, Probe},
-    kafka::kafka_transactions::Task,
+    features::kafka_transactions::Task,
     meter::{HashMap, HashSet},
-    peers::turns::Row,
     reads::paced_loads::PacedLoads,
     rows::table::{GroupSlot, PartitionSlot, Table},
-    transactions::locks::Lock,
-    writes::pacing::Class,
+    writes::{pacing::Class, turns::Row},
 };
 
 /// Identifies an operation. The slot is reused, the serial number is not.
@@ -99,6 +101,16 @@ pub(crate) enum Wait {
     Cursor(GroupSlot, PartitionSlot),
     /// A read or a write of its row, or its finisher.
     TransactionalId(TransactionalId),
+}
+
+/// A row that one transaction at a time may write.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Lock {
+    Key(TenantId, KeyName),
+    Timer(TenantId, TimerName),
+    Letter(Uuid),
+    Receipt(TenantId, Receipt),
+    State(StateOwner),
 }
 
 impl OpKey {

@@ -10,8 +10,10 @@ use queen_model::request::{Answer, Popped};
 use crate::{
     Log,
     ops::{kind::Kind, waitlists::Awaited},
-    peers::catch_up::ReadFor,
-    rows::table::{PartitionSlot, QueueSlot},
+    rows::{
+        catch_up::ReadFor,
+        table::{PartitionSlot, QueueSlot},
+    },
     writes::direct::Route,
 };
 
@@ -225,24 +227,6 @@ impl<T: Copy> Log<T> {
             let Kind::Pop(pop) = &self.ops[key].kind else { unreachable!("just seen") };
             let nothing = Popped { paused: true, ..pop.empty() };
             self.finish(key, Answer::Popped(nothing));
-        }
-    }
-
-    /// Announces to other brokers that a partition has messages to pop.
-    pub(crate) fn tell_available(&mut self, partition: PartitionSlot) {
-        if self.config.tells {
-            self.tell(News::Available { partition: self.partition_name(partition), end: self.cache[partition].next });
-        }
-    }
-
-    pub(crate) fn partition_name(&self, slot: PartitionSlot) -> PartitionName {
-        let queue = &self.cache.queue_of(slot).row;
-        PartitionName { tenant: queue.tenant, queue: Arc::clone(&queue.name), name: Arc::clone(&self.cache[slot].name) }
-    }
-
-    pub(crate) fn tell(&mut self, news: News) {
-        if self.config.tells {
-            self.reports.add_news(news);
         }
     }
 }

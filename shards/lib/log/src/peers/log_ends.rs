@@ -9,8 +9,10 @@ use queen_model::store::{ChangedPartition, Load};
 
 use crate::{
     Log,
-    ops::operations::{OpKey, Wait},
-    rows::table::{PartitionSlot, QueueSlot},
+    rows::{
+        resolve::newest_below,
+        table::{PartitionSlot, QueueSlot},
+    },
 };
 
 /// The highest end that was reported for each partition during its appends.
@@ -35,6 +37,10 @@ impl DeferredEnds {
     #[cfg(feature = "invariants")]
     pub(crate) fn check(&self, has_appends: impl Fn(PartitionSlot) -> bool) {
         assert!(self.ends.keys().all(|(_, it)| has_appends(*it)), "a log end is only deferred during an append");
+    }
+
+    pub(crate) fn is_beyond(&self, queue: QueueSlot, partition: PartitionSlot, next: u64) -> bool {
+        self.ends.get(&(queue, partition)).is_some_and(|end| end.next > next)
     }
 }
 
@@ -85,25 +91,15 @@ impl<T: Copy> Log<T> {
         }
     }
 
-    /// Makes an operation wait for a partition's append, if the deferred end may be of messages that are older than the
-    /// operation. Returns whether it waits. An append that started after it came, and is written, rules that out.
-    pub(crate) fn await_deferred_end(&mut self, key: OpKey, partition: PartitionSlot) -> bool {
-        let waits = self.may_hide_messages(key, partition);
-        if waits {
-            self.ops.wait(key, Wait::Append(partition));
+    /// Asks the store whether it still has the messages that were last written or read here, now that another broker has
+    /// written behind them. Consumers at other brokers depend on that, even if no request here does.
+    pub(crate) fn confirm_for_kafka(&mut self, key: PartitionSlot) {
+        let row = &self.cache[key];
+        if let Some((end, _)) = row.unconfirmed
+            && self.has_kafka_clients(row.queue)
+            && end.checked_sub(1).is_some_and(|last| row.stored_segment(last).is_some())
+        {
+            self.read_for_topic(row.queue, newest_below(row.id, end));
         }
-        waits
-    }
-
-    /// The same for any partition of a queue.
-    pub(crate) fn await_deferred_ends(&mut self, key: OpKey, queue: QueueSlot) -> bool {
-        let hiding = self.deferred_ends.of_queue(queue).find(|&partition| self.may_hide_messages(key, partition));
-        hiding.is_some_and(|partition| self.await_deferred_end(key, partition))
-    }
-
-    fn may_hide_messages(&self, key: OpKey, partition: PartitionSlot) -> bool {
-        let row = &self.cache[partition];
-        row.confirmed_by <= self.ops[key].last_job_before
-            && self.deferred_ends.ends.get(&(row.queue, partition)).is_some_and(|end| end.next > row.next)
     }
 }

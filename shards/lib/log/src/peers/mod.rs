@@ -1,8 +1,6 @@
 //! How this broker and the others on the same store learn of each other's writes.
 
-pub(crate) mod catch_up;
 pub(crate) mod hints;
 pub(crate) mod log_ends;
 pub(crate) mod refresh;
-pub(crate) mod sharing;
-pub(crate) mod turns;
+pub(crate) mod starts;

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// Maximum number of cursors that one refresh reads again.
-const CURSORS_MAX: usize = 100;
+pub(crate) const CURSORS_MAX: usize = 100;
 
 /// For this time after a deletion, the store certainly reports the deleted partitions.
 const DELETIONS_KEPT_US: i64 = 50_000_000;
@@ -80,34 +80,14 @@ impl Refresh {
             self.due_us = Some(mono_us + least_us);
         }
     }
+
+    /// Has a suspended operation resumed after the next refresh.
+    pub(crate) fn add_waiter(&mut self, key: OpKey) {
+        self.queued_ops.push(key);
+    }
 }
 
 impl<T: Copy> Log<T> {
-    /// Refreshes once per operation if there may be other brokers. Also reads the cursors of leased or delayed
-    /// partitions of these groups again. Returns whether the operation has to wait.
-    pub(crate) fn refresh_once(&mut self, key: OpKey, refreshed: &mut bool, groups: &[GroupSlot]) -> bool {
-        if self.config.refresh_intervals_us.is_none() || std::mem::replace(refreshed, true) {
-            return false;
-        }
-        for &group in groups {
-            self.reread_blocking_cursors(key, group);
-        }
-        self.ops.suspend(key);
-        self.refresh.queued_ops.push(key);
-        true
-    }
-
-    /// Reads the cursors of a group's leased or delayed partitions again.
-    fn reread_blocking_cursors(&mut self, key: OpKey, group: GroupSlot) {
-        for partition in self.groups[group].timed.take_rereads(CURSORS_MAX) {
-            let load = Load::Cursor {
-                partition: self.cache[partition].id,
-                group: std::sync::Arc::clone(&self.groups[group].name),
-            };
-            self.need(key, load);
-        }
-    }
-
     /// Starts a refresh, if one is due or an operation needs one.
     pub(crate) fn start_refresh(&mut self) {
         let refresh = &mut self.refresh;

@@ -15,8 +15,7 @@ use queen_model::{
     request::{Ack, AckRefusal, AckRequest, AckStatus, AckSuccess, Acked, Answer},
     row::{DeadLetter, Lease},
     spans::Spans,
-    store::{KEEP_LEASE, LeaseWrite, Load, Loaded},
-    stored::is_encrypted,
+    store::{KEEP_LEASE, LeaseWrite, Load},
 };
 
 use super::{
@@ -33,9 +32,11 @@ use crate::{
         kind::{AckGroup, AckOp, AckState, RequeueCause, RequeueOp},
         operations::{OpKey, Wait},
     },
-    peers::catch_up::ReadFor,
     reads::read_ahead::segment_at,
-    rows::table::{GroupSlot, PartitionSlot},
+    rows::{
+        catch_up::ReadFor,
+        table::{GroupSlot, PartitionSlot},
+    },
     writes::batch::WritePurpose,
 };
 
@@ -379,15 +380,6 @@ impl<T: Copy> Log<T> {
         let error = own.or_else(|| found.iter().map(|(item, _)| &ack.request.acks[*item]).find_map(error));
         let error = error.unwrap_or_else(|| RETRIES_EXHAUSTED.to_owned());
         Some(self.letter_of((cursor.group, cursor.partition), offset, cursor.position.failures.of(offset), error))
-    }
-
-    /// Notes whether segments that were read are stored encrypted, because their dead letters have to be too.
-    pub(crate) fn note_encrypted(&mut self, loaded: &Loaded) {
-        if let Loaded::Segments(rows) = loaded
-            && let Some(row) = rows.iter().find(|row| is_encrypted(row))
-        {
-            self.cache.note_encrypted(row.partition);
-        }
     }
 
     /// The dead letter of a cached message.

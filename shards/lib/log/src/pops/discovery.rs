@@ -20,7 +20,7 @@ use queen_model::{
     store::{JobId, Load},
 };
 
-use super::listings::Listing;
+use super::{listings::Listing, progress::FirstRead};
 use crate::{
     Log, StepResult,
     meter::HashMap,
@@ -28,7 +28,6 @@ use crate::{
         kind::{Kind, PopOp},
         operations::OpKey,
     },
-    reads::first_read::FirstRead,
     rows::table::{GroupSlot, QueueSlot},
 };
 
@@ -267,22 +266,18 @@ impl<T: Copy> Log<T> {
         groups.first().map(priority) != groups.last().map(priority)
     }
 
-    /// Caches a page of queues, and hands it to the pops that wait for it.
-    pub(crate) fn discovered(&mut self, load: &Load, mut rows: Vec<(QueueRow, Vec<GroupRow>)>, waiters: &[OpKey]) {
-        let Load::Discover { group: name, limit, .. } = load else { unreachable!("asked for queues") };
-        let next = (rows.len() == *limit as usize).then(|| rows.pop()).flatten().map(|(row, _)| row.name);
+    /// Hands a page of queues to the pops that wait for it. The next one begins at `next`.
+    pub(crate) fn hand_out_page(
+        &mut self,
+        rows: &[(QueueRow, Vec<GroupRow>)],
+        next: Option<Arc<str>>,
+        waiters: &[OpKey],
+    ) {
         let page = Page { job: self.jobs.current(), queues: rows.iter().map(|(row, _)| row.id).collect(), next };
         // The group may have begun at another broker, or before a restart.
         let starts = rows.iter().flat_map(|(_, groups)| groups).filter(|group| &*group.mode == "new");
         let began_us = starts.map(|group| group.from_us - 1).min().filter(|_| page.next.is_some());
-        let user = waiters.iter().copied().find(|&key| self.ops.get(key).is_some());
-        for (row, mut found) in rows {
-            let is_new = self.cache.queue_by_id(row.id).is_none();
-            let queue = self.put_queue(&row, Vec::new());
-            self.cache[queue].lacks_groups |= is_new;
-            let group = self.put_registration(queue, name, found.pop());
-            user.into_iter().for_each(|key| self.groups[group].eviction_state.hold(key, &self.ops));
-        }
+
         for &key in waiters {
             if let Some(Kind::Pop(pop)) = self.ops.get_mut(key).map(|op| &mut op.kind) {
                 pop.discovery.page = Some(page.clone());

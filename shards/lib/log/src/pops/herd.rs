@@ -4,10 +4,10 @@
 
 use std::collections::VecDeque;
 
+use super::progress::FirstRead;
 use crate::{
     Log,
     ops::{kind::Kind, operations::OpKey},
-    reads::first_read::FirstRead,
     writes::pacing::Class,
 };
 

@@ -19,18 +19,18 @@ use super::{
     claim::{Claim, ClaimOptions},
     delays::DelayCheck,
     discovery::Discovery,
+    progress::FirstRead,
     targets::Targets,
 };
 use crate::{
     Log, StepResult,
     groups::group::{Availability, CursorState},
     ops::{kind::PopOp, operations::OpKey},
-    peers::catch_up::ReadFor,
-    reads::{
-        first_read::FirstRead,
-        slices::{Obstacle, ReadRange, Taken},
+    reads::slices::{Obstacle, ReadRange, Taken},
+    rows::{
+        catch_up::ReadFor,
+        table::{GroupSlot, PartitionSlot},
     },
-    rows::table::{GroupSlot, PartitionSlot},
 };
 
 /// The result of checking a candidate.

@@ -20,8 +20,8 @@ use crate::{
         kind::PopOp,
         operations::{OpKey, Wait},
     },
-    peers::catch_up::ReadFor,
     rows::{
+        catch_up::ReadFor,
         resolve::Resolution,
         table::{GroupSlot, PartitionSlot, QueueSlot},
     },

@@ -5,17 +5,10 @@
 
 use queen_model::{
     request::{Answer, Failure},
-    store::{JobId, Load, StoreFailure},
+    store::{JobId, Load},
 };
 
-use crate::{
-    Log, StepResult,
-    meter::HashMap,
-    ops::{
-        kind::Kind,
-        operations::{OpKey, Wait},
-    },
-};
+use crate::{Log, StepResult, meter::HashMap, ops::operations::OpKey};
 
 /// A load that has failed is not made again for this long.
 const RETRY_US: u64 = 1_000_000;
@@ -50,23 +43,6 @@ impl BucketOutage {
 }
 
 impl<T: Copy> Log<T> {
-    /// Lets those who wait for a load go on without it if they can, and fails the others.
-    pub(crate) fn bucket_has_failed(&mut self, load: Load, reason: Box<str>) {
-        let is_noted =
-            matches!(load, Load::Segments { .. }) && self.jobs.note_bucket_outage(&load, &reason, self.mono_us);
-        let (wait, failure) = (Wait::Load(load), StoreFailure::Bucket(reason));
-        if !is_noted {
-            return self.fail_all(&wait, &failure);
-        }
-        for key in self.ops.waiters(&wait).to_vec() {
-            let kind = self.ops.get(key).map(|op| &op.kind);
-            if !matches!(kind, Some(Kind::Pop(_) | Kind::Fetch(_) | Kind::Consume(_) | Kind::Share(_))) {
-                self.fail(key, &failure);
-            }
-        }
-        self.ops.wake(&wait);
-    }
-
     /// Whether a load has failed within the last second or since the operation came, so that it is not made again.
     pub(crate) fn is_unreachable(&self, key: OpKey, load: &Load) -> bool {
         let failed = self.jobs.bucket_outage().failed.get(load);

@@ -26,8 +26,7 @@ use super::{read_ahead::segments_from, slices::LOAD_BYTES};
 use crate::{
     Log, StepResult,
     ops::operations::OpKey,
-    peers::catch_up::ReadFor,
-    rows::{resolve::Resolution, table::PartitionSlot},
+    rows::{catch_up::ReadFor, resolve::Resolution, table::PartitionSlot},
 };
 
 /// One request has at most this many partitions read or converted at a time.

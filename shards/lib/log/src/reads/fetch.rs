@@ -8,8 +8,7 @@ use super::slices::{Obstacle, ReadRange, Taken};
 use crate::{
     Log, StepResult,
     ops::{kind::FetchOp, operations::OpKey, waitlists::Awaited},
-    peers::catch_up::ReadFor,
-    rows::{cache::Partition, resolve::Resolution},
+    rows::{cache::Partition, catch_up::ReadFor, resolve::Resolution},
 };
 
 impl<T: Copy> Log<T> {

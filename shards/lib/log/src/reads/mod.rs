@@ -6,8 +6,6 @@ mod consume;
 pub(crate) mod damage;
 mod deliveries;
 mod fetch;
-pub(crate) mod first_read;
-mod formats;
 mod misses;
 pub(crate) mod paced_loads;
 pub(crate) mod read_ahead;

@@ -182,16 +182,6 @@ pub(crate) fn limit_for(rows: usize, bytes: usize) -> u32 {
 }
 
 impl<T: Copy> Log<T> {
-    /// A load as the store gets it: with the limit that suits the partition's segments.
-    pub(crate) fn with_limit(&self, mut load: Load) -> Load {
-        if let Load::Segments { partition, limit, .. } = &mut load
-            && let Some(key) = self.cache.partition_by_id(*partition)
-        {
-            *limit = self.cache[key].load_limit.min(*limit);
-        }
-        load
-    }
-
     /// Notes the end of a load, with what it has brought if that can be read. Returns whether the cache should take it.
     pub(crate) fn note_load_end(&mut self, load: &Load, chunk: Option<Chunk>) -> bool {
         let &Load::Segments { partition: id, from, max_bytes: LOAD_BYTES, .. } = load else { return true };

@@ -5,12 +5,11 @@
 //! messages at the same offsets. So the cached messages of a partition only count while the store has the same segment
 //! at their end.
 
-use queen_model::{id::PartitionId, row::IndexRow, segment::compacted};
+use queen_model::id::PartitionId;
 
 use super::table::{PartitionSlot, QueueSlot};
 use crate::{
     Log,
-    appends::dedup,
     groups::group::CursorState,
     ops::{kind::Kind, operations::Wait, waitlists::Awaited},
 };
@@ -130,36 +129,6 @@ impl<T: Copy> Log<T> {
                 cursor.state = CursorState::Unread;
             }
         }
-    }
-
-    /// Compares the cached messages, which end at `end`, with the newest segment that the store has below that offset.
-    /// They are valid if it is the same segment. If there is none, retention has removed it and all before it.
-    pub(crate) fn confirm_messages(&mut self, id: PartitionId, end: u64, newest: Option<&IndexRow>) {
-        let Some(key) = self.cache.partition_by_id(id) else { return };
-        let partition = &self.cache[key];
-        let Some(known) = partition.unconfirmed.filter(|(next, _)| *next == end) else { return };
-        // Two segments may have the same timestamp if the store's clock was set back.
-        let is_cached = |newest: &IndexRow| {
-            let cached = newest.next.checked_sub(1).and_then(|last| partition.stored_segment(last));
-            cached
-                .is_none_or(|cached| cached.segment.base == newest.base && dedup::pack(&cached.hashes) == newest.hashes)
-        };
-        let differs = |newest: &IndexRow| {
-            if compacted::is_compacted(&newest.hashes) {
-                // What has replaced lost messages is newer than they. If none of that is left, nobody can miss it.
-                return compacted::last_stamp_below(&newest.hashes, newest.base..newest.next, end) > Some(known.1);
-            }
-            (newest.next, newest.stamp_us) != known || !is_cached(newest)
-        };
-        if newest.is_some_and(differs) {
-            let (next, stamp_us, mark) = (partition.next, partition.stamp_us, partition.mark);
-            self.suspect_loss(key);
-            self.forget_messages(key, next, stamp_us);
-            // Only messages before the newest segment were lost. The next append has to follow that one.
-            self.cache[key].mark = mark;
-            self.evaluate_groups(key);
-        }
-        self.cache[key].unconfirmed = None;
     }
 
     /// Removes the queue of a partition that no longer exists in the store: the queue was deleted.

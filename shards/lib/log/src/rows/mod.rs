@@ -1,13 +1,18 @@
 //! What is known of the store's rows: the cache, how rows get into it, and how they leave it.
 
 pub(crate) mod cache;
+pub(crate) mod catch_up;
 pub(crate) mod doomed;
 mod evicted;
 mod forget;
-mod loaded;
+mod formats;
+pub(crate) mod isolation;
+pub(crate) mod losses;
 mod pinned;
 pub(crate) mod resolve;
+pub(crate) mod restarts;
 pub(crate) mod room;
+pub(crate) mod sharing;
 pub(crate) mod shrink;
 pub(crate) mod table;
 mod use_order;

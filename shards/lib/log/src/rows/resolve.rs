@@ -6,12 +6,14 @@ use queen_ids::TenantId;
 use queen_model::{
     id::{PartitionId, QueueId},
     options::{QueueOptions, namespace_and_task},
-    request::PushPart,
     segment::Format,
     store::{Create, Load, Work},
 };
 
-use super::table::{GroupSlot, PartitionSlot, QueueSlot};
+use super::{
+    catch_up::ReadFor,
+    table::{GroupSlot, PartitionSlot, QueueSlot},
+};
 use crate::{
     Log,
     groups::group::Group,
@@ -19,7 +21,6 @@ use crate::{
         jobs::Job,
         operations::{OpKey, Wait},
     },
-    peers::catch_up::ReadFor,
 };
 
 /// Rounds of reading before a pop or fetch settles for what is cached.
@@ -182,22 +183,6 @@ impl<T: Copy> Log<T> {
         }
     }
 
-    /// Finds the partition that a part of a push goes to, and creates what is missing. It is only absent if the part
-    /// demands a queue that is gone, or may not create it.
-    pub(crate) fn resolve_part(&mut self, key: OpKey, tenant: TenantId, part: &PushPart) -> Resolution<PartitionSlot> {
-        let queue = match part.queue_id {
-            Some(id) => self.resolve_queue_with_id(key, tenant, &part.queue, id),
-            None if part.must_exist => self.resolve_queue(key, tenant, &part.queue, false),
-            None if part.was_encrypted => self.resolve_or_create_encrypted(key, tenant, &part.queue),
-            None => self.resolve_queue(key, tenant, &part.queue, true),
-        };
-        match queue {
-            Resolution::Found(queue) => self.resolve_pushed(key, queue, &part.partition, true),
-            Resolution::Pending => Resolution::Pending,
-            Resolution::Absent => Resolution::Absent,
-        }
-    }
-
     /// Creates a queue unless it exists, and makes the operation wait for that. Returns the id that a new queue gets, or
     /// `None` if another operation is creating it already.
     pub(crate) fn create_queue(
@@ -267,6 +252,38 @@ impl<T: Copy> Log<T> {
             return None;
         }
         Some(group)
+    }
+
+    /// A load as the store gets it: with the limit that suits the partition's segments.
+    pub(crate) fn with_limit(&self, mut load: Load) -> Load {
+        if let Load::Segments { partition, limit, .. } = &mut load
+            && let Some(key) = self.cache.partition_by_id(*partition)
+        {
+            *limit = self.cache[key].load_limit.min(*limit);
+        }
+        load
+    }
+
+    /// Finds the queue of a tenant's partition in the cache, or starts reading it.
+    pub(crate) fn resolve_queue_of(&mut self, key: OpKey, tenant: TenantId, id: PartitionId) -> Resolution<QueueSlot> {
+        let load = Load::PartitionById(id);
+        if self.is_absent(key, &load) {
+            return Resolution::Absent;
+        }
+        let Some(partition) = self.cache.partition_by_id(id) else {
+            self.need(key, load);
+            return Resolution::Pending;
+        };
+        self.hold_partition(key, partition);
+        let queue = self.cache[partition].queue;
+        if self.cache[queue].row.tenant == tenant { Resolution::Found(queue) } else { Resolution::Absent }
+    }
+
+    /// Reads something for one operation alone, which waits for it.
+    pub(crate) fn read_own(&mut self, key: OpKey, load: Load) {
+        if self.ops.wait(key, Wait::Own(key)) {
+            self.start(Job::Own(key, load.clone()), Work::Load(load));
+        }
     }
 }
 

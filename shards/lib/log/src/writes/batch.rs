@@ -1,6 +1,6 @@
 //! The writes of a batch, with what to do when they are done, and how they are handed to the store.
 
-use std::sync::Arc;
+use std::{mem, sync::Arc};
 
 use queen_coop as coop;
 use queen_model::{
@@ -19,7 +19,10 @@ use crate::{
     groups::group::Position,
     meter::HashMap,
     ops::{jobs::Job, operations::OpKey},
-    pops::shared::write::{Joiner, SharedWrite},
+    pops::shared::{
+        ledger::Ledger,
+        write::{Joiner, SharedWrite},
+    },
     rows::table::{GroupSlot, PartitionSlot},
 };
 
@@ -366,5 +369,28 @@ impl<T: Copy> Log<T> {
             self.cache[append.partition].inflight.sent(sent);
         }
         job
+    }
+
+    /// Whether the store may answer a batch before the disk has it. Kafka's transactions would not be atomic then, and a
+    /// dead letter may be the last copy of its message.
+    pub(crate) fn may_be_cached(&self, plan: &Plan) -> bool {
+        let caches = |partition| self.cache.queue_of(partition).row.options.write_caching();
+        plan.appends.iter().all(|append| caches(append.partition) && !append.transactions.any)
+            && plan.cursors.iter().all(|cursor| caches(cursor.partition) && cursor.dead.is_empty())
+    }
+
+    /// Closes a write whose batch is about to be committed, if it is a shared one.
+    pub(crate) fn close_write(&mut self, plan: &mut CursorPlan) {
+        let WritePurpose::Shared(write) = &mut plan.purpose else { return };
+        let ledger = mem::take(&mut write.ledger);
+        (plan.after, plan.spans) = (ledger.position(plan.after.version), ledger.encode(&self.decoded));
+        self.note_claimable((plan.group, plan.partition), &ledger);
+    }
+
+    /// Lets pops wait for a closed cursor, if it will have messages for them.
+    pub(crate) fn note_claimable(&mut self, cursor: (GroupSlot, PartitionSlot), ledger: &Ledger) {
+        if let Some(offset) = ledger.first_claimable(self.now_us()) {
+            self.moving.begin(cursor, offset, self.cache[cursor.1].readable_end());
+        }
     }
 }

@@ -240,7 +240,7 @@ impl<T: Copy> Log<T> {
     }
 
     /// Has the writes of all direct batches that are not in commit yet planned again.
-    pub(super) fn give_back_direct(&mut self) {
+    pub(crate) fn give_back_direct(&mut self) {
         while let Some(&key) = self.commits.direct().open.keys().next() {
             let (plan, _) = self.commits.direct_mut().take(key);
             self.give_back(plan, None);
@@ -248,7 +248,7 @@ impl<T: Copy> Log<T> {
         self.wake_direct_writers();
     }
 
-    pub(super) fn wake_direct_writers(&mut self) {
+    pub(crate) fn wake_direct_writers(&mut self) {
         mem::take(&mut self.commits.direct_mut().waiting).into_values().for_each(|op| self.ops.make_ready(op));
     }
 }

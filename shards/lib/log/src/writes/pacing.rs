@@ -3,7 +3,7 @@
 //! Each step pays for a commit, so steps are only small while somebody would wait. They grow with the time that any commit
 //! takes, and with what the work has to keep up with.
 
-use queen_model::small_write;
+use queen_model::{bundle::Bundle, small_write, store::Work};
 
 use crate::{Log, ops::kind::Kind};
 
@@ -50,6 +50,18 @@ pub(crate) struct Pacing {
     quickest_us: u64,
     quickest_until_us: u64,
     fixed_rows: Option<usize>,
+}
+
+/// The [weight](Work::weight_rows) of some work without the timers that it fires and the dead letters that it removes.
+/// Otherwise each step would pass for clients' writes that the next has to keep up with. Beside those, a bundle counts by its
+/// timers, or as one row.
+pub(crate) fn clients_rows(work: &Work) -> usize {
+    match work {
+        Work::Bundles(bundles) if bundles.iter().any(Bundle::is_step) => {
+            bundles.iter().filter(|bundle| !bundle.is_step()).map(|bundle| bundle.timers.len().max(1)).sum()
+        }
+        _ => work.weight_rows(),
+    }
 }
 
 impl Pacing {

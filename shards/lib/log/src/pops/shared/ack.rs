@@ -17,7 +17,6 @@ use crate::{
         kind::{AckGroup, AckOp},
         operations::{OpKey, Wait},
     },
-    peers::catch_up::ReadFor,
     pops::{
         ack::{AckOrigin, CursorRef, RETRIES_EXHAUSTED},
         ack_search::{AckSearch, AckTarget},
@@ -25,7 +24,7 @@ use crate::{
         settle::severity,
     },
     reads::read_ahead::segment_at,
-    rows::table::PartitionSlot,
+    rows::{catch_up::ReadFor, table::PartitionSlot},
 };
 
 const NOOP: AckSuccess = AckSuccess { noop: true, dead: false, conflated: None };

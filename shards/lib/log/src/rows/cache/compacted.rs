@@ -11,7 +11,8 @@ use std::ops::Range;
 
 use queen_model::{options::CLEANUP_POLICY, row::QueueRow, segment::compacted::CACHED_MAX_MS};
 
-use super::{Cache, CachedSegment, Partition, PartitionSlot};
+use super::{Cache, CachedSegment, Partition};
+use crate::rows::table::PartitionSlot;
 
 /// A partition is searched for expired segments this often, while it is read.
 const SWEEP_US: u64 = 500_000;

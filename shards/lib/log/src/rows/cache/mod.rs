@@ -31,8 +31,10 @@ use self::{
 };
 use super::{
     evicted::Evicted,
+    isolation::{AbortedCache, Isolation},
     pinned::PinnedRequests,
     room::EvictionState,
+    sharing::Sharing,
     shrink,
     table::{GroupSlot, PartitionSlot, QueueSlot, Table},
     use_order::{Part, Use, UseOrder},
@@ -43,9 +45,7 @@ use crate::{
         inflight::InflightAppends,
         producer_state::ProducerState,
     },
-    kafka::isolation::{AbortedCache, Isolation},
     meter::{HashMap, tick},
-    peers::sharing::Sharing,
 };
 
 /// A cached queue.

@@ -1,0 +1,143 @@
+//! Retention: decides when the store runs the [jobs that remove messages](queen_model::retention), and applies their outcomes.
+//!
+//! Three parts take turns at the store, each with at most one job in flight, so that none waits for another's backlog:
+//!
+//! - [`rounds`] go over all queues at an interval, for retention by age.
+//! - [`sizes`] trims the partitions that have grown.
+//! - [`Reclaim`] frees the space below the starts, whatever has moved them.
+
+mod rounds;
+mod sizes;
+mod starts;
+
+use queen_model::{
+    id::{PartitionId, QueueId},
+    retention::{QueueName, Trim},
+    row::QueueRow,
+    store::{Admin, AdminOutcome, Done, Loaded, StoreFailure, Work},
+};
+
+use self::{rounds::Rounds, sizes::SizeLimits};
+use crate::{Log, ops::jobs::Job};
+
+/// What a job of retention is for.
+pub(crate) enum RetentionJob {
+    /// A step of the round.
+    Round,
+    /// Reads a page of a queue's partitions, all of which have to be trimmed.
+    Sweep {
+        queue: QueueId,
+        after: u64,
+    },
+    Trim(QueueName, Trim),
+    Reclaim,
+}
+
+/// The state of retention.
+#[derive(Debug, Default)]
+pub(crate) struct Retention {
+    rounds: Rounds,
+    sizes: SizeLimits,
+    reclaim: Reclaim,
+}
+
+/// The schedule of freeing space.
+#[derive(Debug, Default)]
+struct Reclaim {
+    is_wanted: bool,
+    in_flight: bool,
+}
+
+impl Retention {
+    /// When the next round is due. It needs the store's time.
+    pub(crate) fn round_due_us(&self) -> Option<u64> {
+        self.rounds.due_us()
+    }
+
+    pub(crate) fn is_round_due(&self, mono_us: u64) -> bool {
+        self.round_due_us().is_some_and(|due_us| due_us <= mono_us)
+    }
+
+    /// When the next job is due.
+    pub(crate) fn due_us(&self) -> Option<u64> {
+        self.rounds.due_us().into_iter().chain(self.sizes.due_us()).min()
+    }
+
+    /// Notes the present options of a queue.
+    pub(crate) fn queue_configured(&mut self, row: &QueueRow, mono_us: u64) {
+        self.sizes.set_limit(row, mono_us);
+    }
+
+    /// Notes that this broker has appended a segment of this size.
+    pub(crate) fn appended(&mut self, queue: &QueueRow, partition: PartitionId, bytes: usize, mono_us: u64) {
+        if queue.options.size_limit_bytes().is_some() {
+            self.sizes.set_limit(queue, mono_us);
+            self.sizes.grew(queue.id, partition, bytes as u64, mono_us);
+        }
+    }
+
+    /// Notes that some broker has appended to a partition. That one trims it, unless it is an older release or stops
+    /// first. So this one does too, in its next round.
+    pub(crate) fn append_reported(&mut self, queue: QueueId, partition: PartitionId, mono_us: u64) {
+        self.sizes.grew(queue, partition, 0, mono_us);
+    }
+}
+
+impl<T: Copy> Log<T> {
+    /// Starts the jobs that are due.
+    pub(crate) fn start_retention(&mut self) {
+        if self.retention.is_round_due(self.mono_us) {
+            self.start_round();
+        }
+        let limit = self.step_rows();
+        if let Some((job, work)) = self.retention.sizes.take_job(limit as usize, self.mono_us) {
+            self.start(Job::Retention(job), work);
+        }
+        let reclaim = &mut self.retention.reclaim;
+        if reclaim.is_wanted && !reclaim.in_flight {
+            *reclaim = Reclaim { is_wanted: false, in_flight: true };
+            self.start(Job::Retention(RetentionJob::Reclaim), Work::Admin(Admin::Reclaim { limit }));
+        }
+    }
+
+    /// Processes the outcome of a job. What has failed is tried again in the next round.
+    pub(crate) fn retention_done(&mut self, job: RetentionJob, outcome: Result<Done, StoreFailure>) {
+        let (retention, mono_us) = (&mut self.retention, self.mono_us);
+        match (job, outcome) {
+            (RetentionJob::Round, Ok(done)) => self.round_step_done(done),
+            (RetentionJob::Round, Err(_)) => self.end_retention_round(),
+            (RetentionJob::Sweep { queue, after }, Ok(Done::Loaded(Loaded::Partitions(page)))) => {
+                retention.sizes.swept(queue, after, &page, mono_us);
+            }
+            (RetentionJob::Sweep { queue, .. }, Err(_)) => retention.sizes.failed(queue, &[]),
+            (RetentionJob::Trim(queue, _), Ok(Done::Admin(AdminOutcome::Trimmed(None)))) => {
+                retention.sizes.found_unlimited(queue.id);
+            }
+            (RetentionJob::Trim(queue, _), Ok(Done::Admin(AdminOutcome::Trimmed(Some(trimmed))))) => {
+                retention.sizes.trimmed(queue.id, &trimmed.unfinished, mono_us);
+                self.measure_jumps(trimmed.jumps, None);
+                self.starts_moved(&queue, &trimmed.starts);
+            }
+            (RetentionJob::Trim(queue, step), Err(_)) => retention.sizes.failed(queue.id, &step.partitions),
+            (RetentionJob::Reclaim, Ok(Done::Admin(AdminOutcome::Reclaimed { more }))) => {
+                retention.reclaim = Reclaim { is_wanted: retention.reclaim.is_wanted || more, in_flight: false };
+            }
+            (RetentionJob::Reclaim, Err(_)) => retention.reclaim = Reclaim::default(),
+            (_, Ok(done)) => panic!("retention was answered with {done:?}"),
+        }
+    }
+}
+
+#[cfg(feature = "invariants")]
+impl Retention {
+    /// Checks it against the jobs in flight.
+    pub(crate) fn check(&self, jobs: &[&Job]) {
+        let count = |is_meant: fn(&RetentionJob) -> bool| {
+            jobs.iter().filter(|job| matches!(job, Job::Retention(job) if is_meant(job))).count()
+        };
+        self.rounds.check(count(|job| matches!(job, RetentionJob::Round)));
+        self.sizes.check(count(|job| matches!(job, RetentionJob::Sweep { .. } | RetentionJob::Trim(..))));
+        let reclaims = count(|job| matches!(job, RetentionJob::Reclaim));
+        assert_eq!(usize::from(self.reclaim.in_flight), reclaims, "steps of reclaiming in flight");
+    }
+}

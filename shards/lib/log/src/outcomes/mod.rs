@@ -1,0 +1,10 @@
+//! What follows from the store's outcomes and from deadlines: rows go into the cache, and operations go on, end or fail.
+
+mod appended;
+mod committed;
+mod deadlines;
+mod done;
+mod loaded;
+mod pages;
+mod segments;
+mod shared;

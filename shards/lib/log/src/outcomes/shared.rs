@@ -1,0 +1,120 @@
+//! The outcome of a [shared write](crate::pops::shared::write), for its cursor and for those that have joined it.
+
+use queen_model::{spans::Hold, store::StoreFailure};
+
+use crate::{
+    Log,
+    meter::HashSet,
+    ops::{
+        kind::Kind,
+        operations::{OpKey, Wait},
+        waitlists::Awaited,
+    },
+    pops::shared::write::{Joiner, SharedWrite},
+    rows::table::{GroupSlot, PartitionSlot},
+    writes::batch::CursorPlan,
+};
+
+/// A cursor's writes begin a millisecond apart for this many bytes of its spans, because a database logs them whole.
+const BYTES_PER_MS: usize = 4096;
+
+impl<T: Copy> Log<T> {
+    /// Caches the spans of any write that is stored, and forgets the leases that it has ended.
+    pub(crate) fn spans_written(&mut self, plan: &CursorPlan) {
+        let (before, now_us) = (self.groups[plan.group].spans.get(plan.partition), self.now_us());
+        if before.is_none() && plan.spans.is_none() {
+            return;
+        }
+        let (before, after) = (self.decoded.decode(&before), self.decoded.decode(&plan.spans));
+        let mut seen: HashSet<_> = after.iter().filter_map(|span| span.hold.lease_id()).collect();
+        for hold in before.iter().map(|span| span.hold) {
+            let Some(ended) = hold.lease_id().filter(|&id| seen.insert(id)) else { continue };
+            self.leases.remove(ended, plan.id);
+            if (1..=now_us).contains(&hold.due_us()) {
+                self.reports.meters().lease_expired(&self.cache.queue_of(plan.partition).row, self.mono_us);
+            }
+        }
+        let group = &mut self.groups[plan.group];
+        group.spans.set(plan.partition, plan.spans.clone());
+        // The store's clock may have been set back between the write and its outcome.
+        let latest_us = self.clock.latest_us(self.mono_us);
+        if after.iter().any(|span| matches!(span.hold, Hold::Leased(lease) if lease.shortened(latest_us) != lease)) {
+            group.cursor(plan.partition).is_shortened = group.spans.shorten(plan.partition, latest_us);
+        }
+    }
+
+    /// Handles the store's verdict on a shared write, before the cursor is unlocked.
+    pub(crate) fn shared_written(&mut self, cursor: (GroupSlot, PartitionSlot), write: SharedWrite, is_stored: bool) {
+        let (group, partition) = cursor;
+        let row = (partition, Some(group));
+        if is_stored {
+            let is_transaction =
+                |key: &&OpKey| self.ops.get(**key).is_some_and(|op| matches!(op.kind, Kind::Transaction(_)));
+            let waiting = self.ops.waiters(&Wait::Cursor(group, partition)).iter().filter(is_transaction);
+            self.spans_won(cursor, waiting.copied().min_by_key(|key| key.serial()));
+            if write.frees_messages {
+                self.tell_available(partition);
+                self.wake_fetches(Awaited::Messages(partition));
+            }
+        } else {
+            self.write_lost(row);
+        }
+        self.tell_joiners(write, is_stored);
+        self.order_waiters(cursor, true);
+    }
+
+    /// The same for a transaction's write of spans. One that has lost keeps its turn.
+    pub(crate) fn bundled_spans_written(
+        &mut self,
+        cursor @ (group, partition): (GroupSlot, PartitionSlot),
+        is_stored: bool,
+    ) {
+        if is_stored {
+            self.spans_won(cursor, None);
+            if self.moving.has_messages(cursor) {
+                self.wake_parked(group, partition);
+            }
+        } else {
+            self.write_lost((partition, Some(group)));
+        }
+        self.order_waiters(cursor, !is_stored);
+    }
+
+    /// Says when the write after a stored one may begin, and whether a transaction has it.
+    fn spans_won(&mut self, (group, partition): (GroupSlot, PartitionSlot), transaction: Option<OpKey>) {
+        let spacing_us = (self.groups[group].spans.get(partition).bytes() / BYTES_PER_MS) as u64 * 1000;
+        self.pass_turn((partition, Some(group)), self.jobs.current_started_us() + spacing_us, transaction);
+        self.write_won((partition, Some(group)));
+    }
+
+    /// Gives a write back to those that have joined it. Without a failure, they plan it again.
+    pub(crate) fn shared_failed(&mut self, write: SharedWrite, failure: Option<&StoreFailure>) {
+        let mut ops: Vec<_> = write.joiners.iter().map(Joiner::op).collect();
+        ops.sort_unstable();
+        ops.dedup();
+        self.tell_joiners(write, false);
+        ops.into_iter().for_each(|op| self.fail_or_retry(op, failure));
+    }
+
+    fn tell_joiners(&mut self, write: SharedWrite, is_stored: bool) {
+        for joiner in write.joiners {
+            match joiner {
+                Joiner::Acks { op, group, results } => self.acks_written(op, group, results, is_stored),
+                Joiner::Share(op, joiner) if is_stored => self.share_written(op, joiner),
+                Joiner::Share(..) | Joiner::Other(_) => {}
+            }
+        }
+    }
+
+    /// Puts acks before pops among those that wait for a cursor. A transaction needs it alone, so transactions take turns with
+    /// all others.
+    fn order_waiters(&mut self, (group, partition): (GroupSlot, PartitionSlot), transactions_first: bool) {
+        self.ops.sort_waiters(&Wait::Cursor(group, partition), |kind| match kind {
+            Kind::Transaction(_) if transactions_first => 0,
+            Kind::Transaction(_) => 3,
+            Kind::Pop(_) => 2,
+            Kind::Share(share) if !share.has_settles() => 2,
+            _ => 1,
+        });
+    }
+}

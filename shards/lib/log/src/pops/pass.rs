@@ -1,0 +1,83 @@
+//! Moves a cursor past offsets that a pop cannot deliver.
+
+use std::sync::Arc;
+
+use queen_model::{
+    id::message_id,
+    row::{DeadLetter, Failures},
+    segment::Segment,
+};
+
+use crate::{
+    Log,
+    groups::group::Position,
+    ops::operations::{OpKey, Wait},
+    rows::table::{GroupSlot, PartitionSlot},
+    writes::batch::WritePurpose,
+};
+
+impl<T: Copy> Log<T> {
+    /// Moves a group's cursor past a batch that cannot be read, and leaves one dead letter that says why. The pop waits for that.
+    pub(crate) fn pass_unreadable(
+        &mut self,
+        key: OpKey,
+        group: GroupSlot,
+        partition: PartitionSlot,
+        before: Option<Position>,
+        batch: &Segment,
+    ) {
+        let letter = self.letter_of_unreadable(group, partition, batch);
+        let tag = self.pass_offsets(key, group, partition, before, batch.next(), batch.next() - batch.base);
+        self.commits.add_letters(tag, [letter]);
+        self.counters.dead += 1;
+    }
+
+    /// That letter. The batch's messages are counted as dropped.
+    pub(crate) fn letter_of_unreadable(
+        &mut self,
+        group: GroupSlot,
+        partition: PartitionSlot,
+        batch: &Segment,
+    ) -> DeadLetter {
+        let (base, next, reason) = (batch.base, batch.next(), batch.unreadable().expect("the caller has checked"));
+        let id = self.new_id();
+        self.reports.meters().dropped(&self.cache.queue_of(partition).row, next - base, self.mono_us);
+        let row = &self.cache[partition];
+        DeadLetter {
+            id,
+            partition: row.id,
+            offset: base,
+            group: Arc::clone(&self.groups[group].name),
+            transaction_id: message_id(row.number, base, batch.stamp_us).to_string(),
+            error: format!("Cannot read the Kafka batch at offsets {base} to {}: {reason}", next - 1),
+            retries: 0,
+            record: Vec::new(),
+            encrypted_in: None,
+        }
+    }
+
+    /// Moves a group's cursor to `next` without a delivery, past this many messages. The pop waits for that. Returns the
+    /// tag of the write.
+    pub(crate) fn pass_offsets(
+        &mut self,
+        key: OpKey,
+        group: GroupSlot,
+        partition: PartitionSlot,
+        before: Option<Position>,
+        next: u64,
+        messages: u64,
+    ) -> usize {
+        let after = Position {
+            version: self.new_version(),
+            next,
+            run_end: before.map_or(next, |position| position.run_end.max(next)),
+            lease: None,
+            failures: before.map_or(Failures::default(), |position| position.failures_at(next)),
+            consumed: before.map_or(0, |position| position.consumed) + messages,
+        };
+        let expect = before.map(|position| position.version);
+        let tag = self.plan_cursor(group, partition, expect, after, None, WritePurpose::Internal { op: key });
+        self.ops.wait(key, Wait::Cursor(group, partition));
+        tag
+    }
+}
