@@ -301,7 +301,7 @@ impl<T: Copy> Log<T> {
             jobs: Jobs::default(),
             commits: Commits::new(config.commits_max),
             bundles: Bundles::new(config.refresh_intervals_us.is_some()),
-            pacing: Pacing::default(),
+            pacing: Pacing::new(config.commits_max),
             read_ahead: ReadAhead::default(),
             refresh: Refresh::default(),
             deferred_ends: DeferredEnds::default(),
@@ -354,7 +354,7 @@ impl<T: Copy> Log<T> {
                 (Kind::Share(Box::new(ShareOp::new(*request, mono_us))), due_us)
             }
             Request::Topic(request) => watch(TopicOp::new(request, mono_us)),
-            Request::TaggedTopic(request) => watch(self.tagged_topic_op(request)),
+            Request::TaggedTopic(request) => watch(self.topics.tagged_topic_op(request, &self.cache, mono_us)),
             Request::Queue { tenant, name } => (Kind::Queue(tenant, name), due_us),
             Request::QueueOfPartition(tenant, partition) => (Kind::QueueOfPartition(tenant, partition), due_us),
             Request::CreateTopic { tenant, name, options } => {
@@ -381,7 +381,7 @@ impl<T: Copy> Log<T> {
                 (Kind::Admin(Admin::Trace(Arc::new(new))), due_us)
             }
         };
-        let class = self.classify(&kind);
+        let class = self.pacing.classify(&kind, self.mono_us);
         let key = self.ops.insert(Some(token), kind, due_us, self.jobs.last());
         self.ops[key].class = class;
         if self.ops.len() > self.config.ops_max {
@@ -395,8 +395,11 @@ impl<T: Copy> Log<T> {
 
     /// Starts an operation of the log's own, which has no client.
     fn spawn(&mut self, kind: Kind) {
-        let class =
-            if let Kind::Produce(markers) = &kind { self.class_by_width(markers.parts.len()) } else { Class::Ordinary };
+        let class = if let Kind::Produce(markers) = &kind {
+            self.pacing.class_by_width(markers.parts.len(), self.mono_us)
+        } else {
+            Class::Ordinary
+        };
         let key = self.ops.insert(None, kind, self.mono_us + self.config.timeout_us, self.jobs.last());
         self.ops[key].class = class;
         self.launch(key);
@@ -461,7 +464,7 @@ impl<T: Copy> Log<T> {
         if self.can_plan_writes() {
             self.ops.resume_stalled();
         }
-        self.end_due_pauses();
+        self.turns.end_due_pauses(self.mono_us, &mut self.ops);
         self.release_herd();
         while let Some(key) = self.next_ready() {
             let op = &mut self.ops[key];
@@ -478,7 +481,7 @@ impl<T: Copy> Log<T> {
                 StepResult::Answer(answer) => self.finish(key, answer),
             }
         }
-        self.jobs.emit_creates(self.step_rows() as usize, mono_us);
+        self.jobs.emit_creates(self.pacing.step_rows(self.mono_us) as usize, mono_us);
         self.emit_commit();
         self.emit_bundles();
         self.emit_key_reads();
@@ -641,7 +644,7 @@ impl<T: Copy> Log<T> {
     fn finish(&mut self, key: OpKey, answer: Answer) {
         let Some((kind, due_us)) = self.ops.answer(key, answer) else { return };
         self.deadlines.clear(due_us, key);
-        self.leave_room(key);
+        self.room.leave(key, &mut self.ops);
         self.bounds.release(key);
         self.commits.direct_mut().cancel_wait(key);
         match kind {
@@ -654,16 +657,23 @@ impl<T: Copy> Log<T> {
                 self.late_acks.ended(&ack);
                 ack.request.acks.into_iter().for_each(|_| meter::tick());
             }
-            Kind::Pop(pop) => self.wake_next(&pop.groups),
+            Kind::Pop(pop) => {
+                for group in pop.groups {
+                    self.groups.get_mut(group).into_iter().for_each(|group| group.wake_next(&mut self.ops));
+                }
+            }
             Kind::Renew(renew) => self.renewals.ended(&renew),
             Kind::Produce(produce) => self.produce_ended(key, &produce),
             Kind::Fetch(fetch) => self.waitlists.remove_fetch(key, &fetch.awaited),
             Kind::Share(mut share) => self.hand_on_waiting(key, &mut share),
-            Kind::Topic(topic) => self.end_watch(key, &topic),
+            Kind::Topic(topic) => {
+                self.deadlines.clear_wakeup(topic.until_us, key);
+                self.topics.end_watch(key, &topic, &self.cache);
+            }
             Kind::Transaction(tx) => {
                 let TransactionOp { locks, firing, .. } = *tx;
                 self.unlock(locks);
-                self.end_reservations(key);
+                self.turns.end_reservations(key, &mut self.ops);
                 if let Some(firing) = firing {
                     self.firing_ended(*firing);
                 }

@@ -17,13 +17,11 @@ impl<T: Copy> Log<T> {
         let Some(row) = self.cache.get(partition) else { return };
         let queue = &self.cache[row.queue];
         self.moving.note_log_end((group, partition), row.readable_end());
-        let group_row = &mut self.groups[group];
-        let availability = group_row.availability(partition, row, queue, now_us);
-        let ready = group_row.update_candidate(partition, availability);
-        self.set_group_timer(group);
+        let availability = self.groups[group].availability(partition, row, queue, now_us);
+        let ready = self.set_availability(group, partition, availability);
         self.recount_group(group);
         if ready {
-            self.wake_parked(group, partition);
+            self.groups[group].wake_parked(partition, &mut self.ops);
         }
     }
 
@@ -59,15 +57,14 @@ impl<T: Copy> Log<T> {
                 self.announce(partition, group);
             }
         }
-        self.wake_fetches(Awaited::Messages(partition));
-        self.publish_head(partition);
+        self.waitlists.wake_fetches(Awaited::Messages(partition), &mut self.ops);
+        self.topics.publish_head(&self.cache[partition], &mut self.ops);
     }
 
     /// Lets a group try a partition again later, since nothing tells the log when a damaged segment is restored.
     pub(crate) fn put_off_damaged(&mut self, group: GroupSlot, partition: PartitionSlot) {
         let retry_us = self.now_us() + DAMAGE_RETRY_US;
-        self.groups[group].update_candidate(partition, Availability::Later(retry_us));
-        self.set_group_timer(group);
+        self.set_availability(group, partition, Availability::Later(retry_us));
     }
 
     /// Updates the candidates for a partition in which a pop has found nothing. It is not ready, whatever the rows say.
@@ -78,7 +75,13 @@ impl<T: Copy> Log<T> {
             Availability::Now => Availability::Nothing,
             later => later,
         };
-        self.groups[group].update_candidate(partition, availability);
-        self.set_group_timer(group);
+        self.set_availability(group, partition, availability);
+    }
+
+    /// Lists a partition as the candidate that it is. Returns whether it can be popped now.
+    pub(crate) fn set_availability(&mut self, group: GroupSlot, partition: PartitionSlot, to: Availability) -> bool {
+        let is_ready = self.groups[group].update_candidate(partition, to);
+        self.deadlines.set_group(group, &mut self.groups[group]);
+        is_ready
     }
 }

@@ -128,7 +128,7 @@ impl<T: Copy> Log<T> {
         let had_any = unread.any();
         change(unread);
         if !had_any && unread.any() {
-            self.wake_any(group);
+            self.groups[group].wake_any(&mut self.ops);
         }
         self.recount_group(group);
     }

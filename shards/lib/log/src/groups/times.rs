@@ -58,6 +58,6 @@ impl<T: Copy> Log<T> {
             self.evaluate(group, partition);
         }
         self.change_unread(group, |unread| unread.pass_time(now_us));
-        self.set_group_timer(group);
+        self.deadlines.set_group(group, &mut self.groups[group]);
     }
 }

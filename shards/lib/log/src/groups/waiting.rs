@@ -1,70 +1,60 @@
 //! Wakes the pops that wait for a group, one at a time.
 
-use std::{collections::VecDeque, mem};
+use std::collections::VecDeque;
 
+use super::group::Group;
 use crate::{
-    Log,
-    ops::{kind::Kind, operations::OpKey},
-    rows::table::{GroupSlot, PartitionSlot},
+    ops::{
+        kind::Kind,
+        operations::{OpKey, Operations},
+    },
+    rows::table::PartitionSlot,
 };
 
-impl<T: Copy> Log<T> {
+impl Group {
     /// Wakes one pop that waits for a partition, which has messages for the group now.
-    pub(crate) fn wake_parked(&mut self, group: GroupSlot, partition: PartitionSlot) {
-        if let Some(key) = self.first_waiting(group, partition) {
-            self.ops.make_ready(key);
+    pub(crate) fn wake_parked<T>(&mut self, partition: PartitionSlot, ops: &mut Operations<T>) {
+        if let Some(key) = self.first_waiting(partition, ops) {
+            ops.make_ready(key);
         }
     }
 
     /// Wakes another pop if candidates are left, because the pop that was woken for them is done.
-    pub(crate) fn wake_next(&mut self, groups: &[GroupSlot]) {
-        for &key in groups {
-            let Some(group) = self.groups.get_mut(key) else { continue };
-            group.tidy();
-            if let Some(&partition) = group.ready.front() {
-                self.wake_parked(key, partition);
-            } else if group.has_unread() {
-                self.wake_any(key);
-            }
+    pub(crate) fn wake_next<T>(&mut self, ops: &mut Operations<T>) {
+        self.tidy();
+        if let Some(&partition) = self.ready.front() {
+            self.wake_parked(partition, ops);
+        } else if self.has_unread() {
+            self.wake_any(ops);
         }
     }
 
-    /// Wakes one pop that waits for any partition of a group.
-    pub(crate) fn wake_any(&mut self, group: GroupSlot) {
-        if let Some(key) = self.first_parked(group) {
-            self.ops.make_ready(key);
+    /// Wakes one pop that waits for any partition.
+    pub(crate) fn wake_any<T>(&mut self, ops: &mut Operations<T>) {
+        if let Some(key) = take_first(&mut self.parked, ops) {
+            ops.make_ready(key);
         }
     }
 
-    /// Removes and returns the first pop that waits for this partition, or else for any partition of the group.
-    pub(crate) fn first_waiting(&mut self, group: GroupSlot, partition: PartitionSlot) -> Option<OpKey> {
-        let pinned = self.groups[group].pinned.get_mut(&partition).map(mem::take).unwrap_or_default();
-        let (first, pinned) = self.take_first(pinned);
-        if pinned.is_empty() {
-            self.groups[group].pinned.remove(&partition);
-        } else {
-            self.groups[group].pinned.insert(partition, pinned);
+    /// Removes and returns the first pop that waits for this partition, or else for any.
+    pub(crate) fn first_waiting<T>(&mut self, partition: PartitionSlot, ops: &mut Operations<T>) -> Option<OpKey> {
+        let first = self.pinned.get_mut(&partition).and_then(|pinned| take_first(pinned, ops));
+        if self.pinned.get(&partition).is_some_and(VecDeque::is_empty) {
+            self.pinned.remove(&partition);
         }
-        first.or_else(|| self.first_parked(group))
+        first.or_else(|| take_first(&mut self.parked, ops))
     }
+}
 
-    fn first_parked(&mut self, group: GroupSlot) -> Option<OpKey> {
-        let parked = mem::take(&mut self.groups[group].parked);
-        let (first, parked) = self.take_first(parked);
-        self.groups[group].parked = parked;
-        first
-    }
-
-    fn take_first(&mut self, mut waiting: VecDeque<OpKey>) -> (Option<OpKey>, VecDeque<OpKey>) {
-        while let Some(key) = waiting.pop_front() {
-            let Some(op) = self.ops.get_mut(key) else { continue };
-            if let Kind::Pop(pop) = &mut op.kind {
-                pop.listed = false;
-            }
-            if op.parked {
-                return (Some(key), waiting);
-            }
+fn take_first<T>(waiting: &mut VecDeque<OpKey>, ops: &mut Operations<T>) -> Option<OpKey> {
+    while let Some(key) = waiting.pop_front() {
+        let Some(op) = ops.get_mut(key) else { continue };
+        if let Kind::Pop(pop) = &mut op.kind {
+            pop.listed = false;
         }
-        (None, waiting)
+        if op.parked {
+            return Some(key);
+        }
     }
+    None
 }

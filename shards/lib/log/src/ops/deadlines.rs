@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::operations::OpKey;
-use crate::{Log, rows::table::GroupSlot};
+use crate::{groups::group::Group, rows::table::GroupSlot};
 
 /// The times at which the log has to act. Those of operations are on the monotonic clock.
 #[derive(Debug, Default)]
@@ -42,6 +42,17 @@ impl Deadlines {
         self.groups.first().map(|&(at_us, _)| at_us)
     }
 
+    /// Sets a group's timer to the time at which its next candidate becomes ready.
+    pub(crate) fn set_group(&mut self, slot: GroupSlot, group: &mut Group) {
+        let Some(at_us) = group.timed_us().filter(|&at_us| group.timer_us.is_none_or(|set_us| at_us < set_us)) else {
+            return;
+        };
+        if let Some(set_us) = group.timer_us.replace(at_us) {
+            self.clear_group(set_us, slot);
+        }
+        self.groups.insert((at_us, slot));
+    }
+
     pub(crate) fn clear_group(&mut self, at_us: i64, group: GroupSlot) {
         self.groups.remove(&(at_us, group));
     }
@@ -65,22 +76,6 @@ impl Deadlines {
     pub(crate) fn pop_group(&mut self, now_us: i64) -> Option<GroupSlot> {
         self.groups.first().filter(|&&(at_us, _)| at_us <= now_us)?;
         self.groups.pop_first().map(|(_, group)| group)
-    }
-}
-
-impl<T: Copy> Log<T> {
-    /// Sets the group's timer to the time at which its next candidate becomes ready.
-    pub(crate) fn set_group_timer(&mut self, group: GroupSlot) {
-        let Some(at_us) = self.groups[group].timed_us() else { return };
-        let timer_us = self.groups[group].timer_us;
-        if timer_us.is_some_and(|timer_us| timer_us <= at_us) {
-            return;
-        }
-        if let Some(timer_us) = timer_us {
-            self.deadlines.clear_group(timer_us, group);
-        }
-        self.groups[group].timer_us = Some(at_us);
-        self.deadlines.groups.insert((at_us, group));
     }
 }
 

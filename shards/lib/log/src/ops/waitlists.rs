@@ -2,7 +2,7 @@
 
 use std::mem;
 
-use super::operations::OpKey;
+use super::operations::{OpKey, Operations};
 use crate::{
     meter::HashMap,
     pops::{discovery::Turns, first_pops::StoredFirstPops},
@@ -69,8 +69,9 @@ impl Waitlists {
         !self.for_creation.is_empty()
     }
 
-    pub(crate) fn take_awaiting_creation(&mut self) -> Vec<OpKey> {
-        mem::take(&mut self.for_creation)
+    /// Wakes those that wait for a queue or a partition, because one was created.
+    pub(crate) fn wake_awaiting_creation<T>(&mut self, ops: &mut Operations<T>) {
+        mem::take(&mut self.for_creation).into_iter().for_each(|key| ops.make_ready(key));
     }
 
     pub(crate) fn await_store(&mut self, pop: OpKey, mono_us: u64) {
@@ -119,6 +120,15 @@ impl Waitlists {
 
     pub(crate) fn take_fetches(&mut self, awaited: Awaited) -> Vec<OpKey> {
         self.fetches.remove(&awaited).unwrap_or_default()
+    }
+
+    /// Wakes the fetches that wait for something, which has happened.
+    pub(crate) fn wake_fetches<T>(&mut self, awaited: Awaited, ops: &mut Operations<T>) {
+        for key in self.take_fetches(awaited) {
+            if ops.get(key).is_some_and(|op| op.parked) {
+                ops.make_ready(key);
+            }
+        }
     }
 }
 

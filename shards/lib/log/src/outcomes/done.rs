@@ -138,7 +138,7 @@ impl<T: Copy> Log<T> {
         if let Wait::Load(Load::PartitionById(id)) = wait
             && self.cache.partition_by_id(*id).is_none()
         {
-            self.forget_topics();
+            self.topics.forget_all(&mut self.ops);
         }
         for key in self.ops.release(wait) {
             self.fail(key, failure);

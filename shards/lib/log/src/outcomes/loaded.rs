@@ -139,7 +139,7 @@ impl<T: Copy> Log<T> {
                 self.put_registration(key, &Arc::clone(&row.group), Some(row));
             }
         }
-        self.publish_row(key);
+        self.topics.publish_row(key, &self.cache[key].row, &mut self.ops);
         key
     }
 
@@ -184,8 +184,8 @@ impl<T: Copy> Log<T> {
             self.observe_log_end(key, &ChangedPartition { queue, partition: id, number, next, stamp_us, visibility });
         }
         if new {
-            self.wake_awaiting_creation();
-            self.wake_fetches(Awaited::NewPartition(queue));
+            self.waitlists.wake_awaiting_creation(&mut self.ops);
+            self.waitlists.wake_fetches(Awaited::NewPartition(queue), &mut self.ops);
         }
         self.confirm_for_kafka(key);
         self.note_stable_offset(key);
@@ -243,7 +243,7 @@ impl<T: Copy> Log<T> {
                 self.reports.add_created_or_deleted(row.id);
                 let queue = self.put_queue(&row, groups);
                 waiters.iter().for_each(|&key| self.hold_queue(key, queue));
-                self.wake_awaiting_creation();
+                self.waitlists.wake_awaiting_creation(&mut self.ops);
             }
             // It was deleted right after its creation, so those that wait create it again.
             (Wait::CreateQueue(..), Created::Gone) => {}
@@ -345,7 +345,7 @@ impl<T: Copy> Log<T> {
         }
         if let Some((row, groups)) = found {
             let queue = self.put_queue(&row, groups);
-            self.forget_topic(queue);
+            self.topics.forget(queue, &mut self.ops);
         }
         self.ops.wake(&Wait::Own(key));
     }

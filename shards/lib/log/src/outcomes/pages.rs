@@ -40,7 +40,11 @@ impl<T: Copy> Log<T> {
         }
         // A sweep that finds nothing may go on for long, and other requests wait while a page is processed.
         let is_fruitless = self.groups[slot].ready.len() == ready_before;
-        let rows_max = if is_fruitless { PAGE_ROWS.min(ROWS_PER_STEP_ROW * self.step_rows()) } else { PAGE_ROWS };
+        let rows_max = if is_fruitless {
+            PAGE_ROWS.min(ROWS_PER_STEP_ROW * self.pacing.step_rows(self.mono_us))
+        } else {
+            PAGE_ROWS
+        };
         let group = &mut self.groups[slot];
         let scan = group.scan.as_mut().expect("it has a page");
         let is_whole = used == rows.len() && used < scan.page_rows as usize;
@@ -62,7 +66,7 @@ impl<T: Copy> Log<T> {
         }
         self.recount_group(slot);
         if self.ops.waiters(&Wait::Scan(slot)).is_empty() {
-            self.wake_next(&[slot]);
+            self.groups[slot].wake_next(&mut self.ops);
         }
         self.ops.wake(&Wait::Scan(slot));
     }
@@ -115,7 +119,7 @@ impl<T: Copy> Log<T> {
         let Some(queue) = self.cache.queue_by_id(id) else { return };
         if !rows.is_empty() && !self.make_room_for_view(queue) {
             self.fail_all(&Wait::Load(load.clone()), &StoreFailure::Refused(NO_ROOM.into()));
-            return self.forget_topic(queue);
+            return self.topics.forget(queue, &mut self.ops);
         }
         for row in rows {
             self.put_partition(row, queue);

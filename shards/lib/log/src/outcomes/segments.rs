@@ -50,7 +50,7 @@ impl<T: Copy> Log<T> {
         if log_start > from {
             // Retention has removed the requested messages meanwhile.
             self.cache.set_log_start(key, log_start.min(self.cache[key].next));
-            self.publish_head(key);
+            self.topics.publish_head(&self.cache[key], &mut self.ops);
         }
         let (mut read, is_readable) = self.unpack_rows(key, from, rows);
         let stable = self.cache[key].stable();

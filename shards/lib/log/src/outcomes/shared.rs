@@ -54,7 +54,7 @@ impl<T: Copy> Log<T> {
             self.spans_won(cursor, waiting.copied().min_by_key(|key| key.serial()));
             if write.frees_messages {
                 self.tell_available(partition);
-                self.wake_fetches(Awaited::Messages(partition));
+                self.waitlists.wake_fetches(Awaited::Messages(partition), &mut self.ops);
             }
         } else {
             self.write_lost(row);
@@ -72,7 +72,7 @@ impl<T: Copy> Log<T> {
         if is_stored {
             self.spans_won(cursor, None);
             if self.moving.has_messages(cursor) {
-                self.wake_parked(group, partition);
+                self.groups[group].wake_parked(partition, &mut self.ops);
             }
         } else {
             self.write_lost((partition, Some(group)));
@@ -83,7 +83,13 @@ impl<T: Copy> Log<T> {
     /// Says when the write after a stored one may begin, and whether a transaction has it.
     fn spans_won(&mut self, (group, partition): (GroupSlot, PartitionSlot), transaction: Option<OpKey>) {
         let spacing_us = (self.groups[group].spans.get(partition).bytes() / BYTES_PER_MS) as u64 * 1000;
-        self.pass_turn((partition, Some(group)), self.jobs.current_started_us() + spacing_us, transaction);
+        self.turns.pass(
+            (partition, Some(group)),
+            self.jobs.current_started_us() + spacing_us,
+            transaction,
+            self.mono_us,
+            &mut self.ops,
+        );
         self.write_won((partition, Some(group)));
     }
 

@@ -59,7 +59,7 @@ impl<T: Copy> Log<T> {
             let (is_same, is_stale) = (stamp_us == partition.stamp_us, partition.stale);
             let (id, queue) = (partition.id, partition.queue);
             let has_lost = self.has_lost(key, next, is_same);
-            if has_lost && self.has_kafka_clients(queue) {
+            if has_lost && self.topics.has_kafka_clients(queue, &self.cache) {
                 self.read_for_topic(queue, Load::PartitionById(id));
             }
             let is_news = !is_stale && has_lost;
@@ -96,7 +96,7 @@ impl<T: Copy> Log<T> {
     pub(crate) fn confirm_for_kafka(&mut self, key: PartitionSlot) {
         let row = &self.cache[key];
         if let Some((end, _)) = row.unconfirmed
-            && self.has_kafka_clients(row.queue)
+            && self.topics.has_kafka_clients(row.queue, &self.cache)
             && end.checked_sub(1).is_some_and(|last| row.stored_segment(last).is_some())
         {
             self.read_for_topic(row.queue, newest_below(row.id, end));

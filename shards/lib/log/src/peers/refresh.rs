@@ -122,7 +122,7 @@ impl<T: Copy> Log<T> {
         if before_us.is_some_and(|before_us| safe_us - before_us > DELETIONS_KEPT_US) {
             // Deletions since then are no longer reported, so every row has to be read again before it is used.
             self.cache.mark_all_stale();
-            self.forget_topics();
+            self.topics.forget_all(&mut self.ops);
             self.listings.forget_all();
         }
         let most = [partitions.len(), starts.len(), queues.len(), dropped.len(), groups.len()].into_iter().max();
@@ -170,7 +170,7 @@ impl<T: Copy> Log<T> {
             let cached = self.cache.partition_by_id(changed.partition);
             match cached {
                 Some(key) => found |= self.observe_log_end(key, &changed),
-                None if self.is_topic(queue) => {
+                None if self.topics.is_topic(queue) => {
                     self.read_new_partition(queue, changed.partition);
                     found = true;
                 }
@@ -180,7 +180,7 @@ impl<T: Copy> Log<T> {
         }
         self.starts_reported(&starts);
         if !queues.is_empty() || found {
-            self.wake_awaiting_creation();
+            self.waitlists.wake_awaiting_creation(&mut self.ops);
         }
         self.next_refresh(found);
     }
@@ -189,7 +189,7 @@ impl<T: Copy> Log<T> {
     fn reread_all(&mut self) {
         (self.refresh.missed_changes, self.refresh.reread_due_us) = (false, self.mono_us + REREAD_US);
         self.cache.mark_all_stale();
-        self.forget_topics();
+        self.topics.forget_all(&mut self.ops);
         for group in self.groups.iter().map(|(group, _)| group).collect::<Vec<_>>() {
             self.change_unread(group, Unread::add_all);
         }
@@ -208,7 +208,7 @@ impl<T: Copy> Log<T> {
 
     fn row_reported(&mut self, key: QueueSlot, row: &QueueRow) {
         let before = self.cache[key].replace_row(row).options;
-        self.publish_row(key);
+        self.topics.publish_row(key, &self.cache[key].row, &mut self.ops);
         if (before.delayed_s, before.window_buffer_s) != (row.options.delayed_s, row.options.window_buffer_s) {
             self.evaluate_queue(key);
         }

@@ -46,7 +46,7 @@ impl<T: Copy> Log<T> {
 
     /// A topic needs the partition's row. If messages are gone, one of them may have had a delay.
     fn uncached_start_changed(&mut self, queue: QueueSlot, partition: PartitionId, has_moved: bool) {
-        if self.is_topic(queue) {
+        if self.topics.is_topic(queue) {
             self.read_new_partition(queue, partition);
         }
         if has_moved {

@@ -136,11 +136,11 @@ impl<T: Copy> Log<T> {
             let mut claims = 0;
             for group in self.cache.groups_of(queue) {
                 // The others are woken after the commit, as a herd.
-                if self.class_by_width(claims + 1) != Class::Ordinary {
+                if self.pacing.class_by_width(claims + 1, self.mono_us) != Class::Ordinary {
                     break;
                 }
                 if let Some(position) = self.would_claim(group, partition)
-                    && let Some(key) = self.first_waiting(group, partition)
+                    && let Some(key) = self.groups[group].first_waiting(partition, &mut self.ops)
                 {
                     self.claim_appended(key, group, partition, position);
                     claims += 1;

@@ -38,7 +38,7 @@ impl<T: Copy> Log<T> {
     /// Decides about an operation that was just woken. Returns whether it has to wait for a later step.
     pub(crate) fn hold_in_herd(&mut self, key: OpKey) -> bool {
         self.herd.woken += 1;
-        let is_held = self.class_by_width(self.herd.woken) != Class::Ordinary;
+        let is_held = self.pacing.class_by_width(self.herd.woken, self.mono_us) != Class::Ordinary;
         let herd = &mut self.herd;
         if herd.held.is_empty() {
             (herd.held_since_us, herd.step_us) = (self.mono_us, self.mono_us);

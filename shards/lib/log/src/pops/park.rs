@@ -109,11 +109,4 @@ impl<T: Copy> Log<T> {
         }
         StepResult::Pending
     }
-
-    /// Wakes the operations that wait for a queue or a partition, because one was created.
-    pub(crate) fn wake_awaiting_creation(&mut self) {
-        for key in self.waitlists.take_awaiting_creation() {
-            self.ops.make_ready(key);
-        }
-    }
 }

@@ -335,8 +335,7 @@ impl<T: Copy> Log<T> {
         let is_shared = self.groups[group].is_shared(partition, queue);
         let availability = self.groups[group].availability(partition, row, queue, now_us);
         if availability != Availability::Now {
-            self.groups[group].update_candidate(partition, availability);
-            self.set_group_timer(group);
+            self.set_availability(group, partition, availability);
             return CandidateCheck::Nothing;
         }
         let name = Arc::clone(&self.groups[group].name);
@@ -428,8 +427,7 @@ impl<T: Copy> Log<T> {
                 Some(Obstacle::Damage) => self.put_off_damaged(group, partition),
                 // A group that conflates waits for the newest message, whereas its availability goes by the oldest.
                 None if from > first && visible_us > now_us => {
-                    self.groups[group].update_candidate(partition, Availability::Later(visible_us));
-                    self.set_group_timer(group);
+                    self.set_availability(group, partition, Availability::Later(visible_us));
                 }
                 // The message is not visible yet, which only the segment could tell.
                 None => self.evaluate_or_drop(group, partition),

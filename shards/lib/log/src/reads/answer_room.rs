@@ -28,8 +28,8 @@ pub(crate) struct AnswerRoom {
 
 impl AnswerRoom {
     /// An answer that is larger than the budget fits when it is alone.
-    fn fits(&self, bytes: usize) -> bool {
-        self.budget.is_none_or(|(used, total)| used == 0 || used + bytes <= total)
+    pub(crate) fn fits(&self, bytes: usize) -> bool {
+        bytes <= SMALL_ANSWER_BYTES || self.budget.is_none_or(|(used, total)| used == 0 || used + bytes <= total)
     }
 }
 
@@ -44,10 +44,6 @@ impl<T: Copy> Log<T> {
             short.retain(|key, _| self.ops.get(*key).is_some_and(|op| !op.parked));
         }
         *budget = Some((used_bytes + promised.iter().map(|(_, bytes)| bytes).sum::<usize>(), total_bytes));
-    }
-
-    pub(crate) fn has_answer_room(&self, bytes: usize) -> bool {
-        bytes <= SMALL_ANSWER_BYTES || self.answer_room.fits(bytes)
     }
 
     /// Takes room for an operation's answer. Without any, the operation runs again after a pause, and this is false.

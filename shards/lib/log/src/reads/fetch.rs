@@ -64,7 +64,7 @@ impl<T: Copy> Log<T> {
             return StepResult::Answer(Answer::Fetched(answer));
         }
         fetch.last = answer;
-        self.leave_room(key);
+        self.room.leave(key, &mut self.ops);
         let op = &mut self.ops[key];
         op.parked = true;
         op.absent.clear();
@@ -161,15 +161,6 @@ impl<T: Copy> Log<T> {
         fetched.slices = slices;
         let size = (size as u64).max(u64::from(!fetched.slices.is_empty()));
         Some((fetched, more, size))
-    }
-
-    /// Wakes the fetches that wait for something, which has happened.
-    pub(crate) fn wake_fetches(&mut self, awaited: Awaited) {
-        for key in self.waitlists.take_fetches(awaited) {
-            if self.ops.get(key).is_some_and(|op| op.parked) {
-                self.ops.make_ready(key);
-            }
-        }
     }
 }
 

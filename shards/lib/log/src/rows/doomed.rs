@@ -53,7 +53,7 @@ impl<T: Copy> Log<T> {
     pub(crate) fn drop_doomed(&mut self) {
         let is_due = self.doomed.next_step_us <= self.mono_us;
         let Some((queue, mut left)) = self.doomed.queues.pop_if(|_| is_due) else { return };
-        if self.are_steps_small() {
+        if self.pacing.are_steps_small(self.mono_us) {
             self.doomed.next_step_us = self.mono_us + PAUSE_US;
         }
         let mut step = left.split_off(left.len().saturating_sub(self.doomed_per_turn()));

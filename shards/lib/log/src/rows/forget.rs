@@ -19,7 +19,7 @@ impl<T: Copy> Log<T> {
     /// the queue stays in the cache without its name until that is done. So does a [large](super::doomed) one for some turns.
     pub(crate) fn forget_queue(&mut self, key: QueueSlot) {
         if self.cache.has_queue(key) && !self.doomed.has(key) && self.doom(key) {
-            self.forget_topic(key);
+            self.topics.forget(key, &mut self.ops);
         } else {
             self.forget_queue_now(key);
         }
@@ -30,8 +30,8 @@ impl<T: Copy> Log<T> {
         if !self.cache.has_queue(key) || self.doomed.has(key) {
             return;
         }
-        self.forget_topic(key);
-        self.wake_fetches(Awaited::NewPartition(key));
+        self.topics.forget(key, &mut self.ops);
+        self.waitlists.wake_fetches(Awaited::NewPartition(key), &mut self.ops);
         let partitions = self.cache.partitions_of(key);
         self.forget_partitions(key, &partitions);
         let groups = self.cache.groups_of(key);
@@ -97,7 +97,7 @@ impl<T: Copy> Log<T> {
         self.cache.mark_all_stale();
         self.listings.forget_all();
         self.forget_transactions();
-        self.forget_topics();
+        self.topics.forget_all(&mut self.ops);
         for group in self.groups.iter().map(|(group, _)| group).collect::<Vec<_>>() {
             self.forget_cursors(group);
         }

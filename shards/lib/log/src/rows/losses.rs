@@ -112,7 +112,7 @@ impl<T: Copy> Log<T> {
     /// others too.
     pub(crate) fn suspect_lost_rows(&mut self, id: PartitionId) {
         let queue = self.cache.partition_by_id(id).map(|key| self.cache[key].queue);
-        let Some(queue) = queue.filter(|&queue| self.has_kafka_clients(queue)) else { return };
+        let Some(queue) = queue.filter(|&queue| self.topics.has_kafka_clients(queue, &self.cache)) else { return };
         for key in self.cache.partitions_of(queue) {
             if self.cache[key].next > 0 || self.cache[key].epochs.current() > 0 {
                 self.suspect_loss(key);
@@ -128,7 +128,7 @@ impl<T: Copy> Log<T> {
                 self.suspect_loss(lost);
                 self.reports.add_lost(self.cache[lost].id);
                 self.forget_partitions(queue, &[lost]);
-                self.forget_topic(queue);
+                self.topics.forget(queue, &mut self.ops);
             }
             return;
         };
@@ -146,11 +146,6 @@ impl<T: Copy> Log<T> {
             // If the row is too old to tell whether cached messages are lost, the next one will.
             partition.stale = true;
         }
-    }
-
-    /// Whether Kafka's clients have used a queue, at any broker.
-    pub(crate) fn has_kafka_clients(&self, queue: QueueSlot) -> bool {
-        self.cache[queue].row.options.topic.indexing.is_some() || self.is_topic(queue)
     }
 
     /// Makes an operation wait until the epochs of a queue are stored. Returns whether it has to.

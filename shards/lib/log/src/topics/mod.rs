@@ -4,6 +4,7 @@
 //! them up to date with a watch, which is answered with the partitions that have changed since the last one.
 
 mod pages;
+mod publish;
 mod tags;
 
 use std::{collections::BTreeMap, mem, sync::Arc};
@@ -26,6 +27,7 @@ use crate::{
     meter::HashMap,
     ops::operations::{OpKey, Wait},
     rows::{
+        cache::Cache,
         resolve::Resolution,
         table::{PartitionSlot, QueueSlot},
     },
@@ -128,6 +130,15 @@ impl Topics {
     /// The queues that somebody watches.
     pub(crate) fn watched(&self) -> impl Iterator<Item = QueueSlot> {
         self.views.iter().filter(|(_, view)| !view.watches.is_empty()).map(|(&queue, _)| queue)
+    }
+
+    pub(crate) fn is_topic(&self, queue: QueueSlot) -> bool {
+        self.views.contains_key(&queue)
+    }
+
+    /// Whether Kafka's clients have used a queue, at any broker.
+    pub(crate) fn has_kafka_clients(&self, queue: QueueSlot, cache: &Cache) -> bool {
+        cache[queue].row.options.topic.indexing.is_some() || self.is_topic(queue)
     }
 }
 
@@ -241,14 +252,14 @@ impl<T: Copy> Log<T> {
     /// Reads the row of a partition that is not cached and has changed. If there are very many, pages are cheaper.
     pub(crate) fn read_new_partition(&mut self, queue: QueueSlot, id: PartitionId) {
         if self.topics.unread.len() >= self.room.changes_max() {
-            return self.forget_topic(queue);
+            return self.topics.forget(queue, &mut self.ops);
         }
         self.read_for_topic(queue, Load::PartitionById(id));
     }
 
     /// Reads something that requests for the present state of a topic wait for.
     pub(crate) fn read_for_topic(&mut self, queue: QueueSlot, load: Load) {
-        if self.has_kafka_clients(queue) {
+        if self.topics.has_kafka_clients(queue, &self.cache) {
             self.topics.unread.insert(load.clone(), queue);
         }
         self.read(load);
@@ -261,91 +272,6 @@ impl<T: Copy> Log<T> {
             self.ops.wait(key, Wait::Load(load.clone()));
         }
         !unread.is_empty()
-    }
-
-    /// Removes the traces of a watch that has been answered.
-    pub(crate) fn end_watch(&mut self, key: OpKey, op: &TopicOp) {
-        self.deadlines.clear_wakeup(op.until_us, key);
-        let queue = self.cache.queue(op.request.tenant, &op.request.name);
-        if let Some(view) = queue.and_then(|queue| self.topics.views.get_mut(&queue)) {
-            view.watches.retain(|(watch, _)| *watch != key);
-        }
-    }
-
-    pub(crate) fn is_topic(&self, queue: QueueSlot) -> bool {
-        self.topics.views.contains_key(&queue)
-    }
-
-    /// Tells the watches if a queue's row has changed.
-    pub(crate) fn publish_row(&mut self, queue: QueueSlot) {
-        let row = &self.cache[queue].row;
-        let Some(view) = self.topics.views.get_mut(&queue).filter(|view| view.row != *row) else { return };
-        if is_ranked(row) != is_ranked(&view.row) {
-            return self.forget_topic(queue);
-        }
-        self.topics.changes += 1;
-        view.version += 1;
-        (view.row, view.metadata_version) = (row.clone(), view.version);
-        self.wake_watches(queue, |_| true);
-    }
-
-    /// Tells the watches if a partition is new, or its watermarks or epochs have changed.
-    pub(crate) fn publish_head(&mut self, partition: PartitionSlot) {
-        let row = &self.cache[partition];
-        let Some(view) = self.topics.views.get_mut(&row.queue) else { return };
-        let index = match &mut view.ranks {
-            None => index_of(&row.name),
-            Some(ranks) if row.number > ranks.last_number() && ranks.room() > 0 => {
-                ranks.unranked = ranks.unranked.max(row.number);
-                view.next_page = Some(ranks.last_number());
-                return self.wake_watches(row.queue, |_| true);
-            }
-            Some(ranks) => {
-                ranks.partitions.binary_search_by_key(&row.number, |(number, _)| *number).ok().map(|rank| rank as u32)
-            }
-        };
-        let Some(index) = index else { return };
-        let head = Head { index, id: row.id, watermarks: row.watermarks(), epochs: row.epochs.clone() };
-        if view.versions.get(&index).is_some_and(|version| view.heads[version] == head) {
-            return;
-        }
-        self.topics.changes += 1;
-        view.version += 1;
-        view.digests.toggle(&head);
-        view.heads.insert(view.version, head);
-        let before = view.versions.insert(index, view.version);
-        match before {
-            Some(version) => view.digests.toggle(&view.heads.remove(&version).expect("each version has a head")),
-            None => {
-                view.metadata_version = view.version;
-                view.bytes += HEAD_BYTES + row.name.len();
-                self.topics.bytes += HEAD_BYTES + row.name.len();
-            }
-        }
-        self.wake_watches(row.queue, |wait| before.is_none() || wait == TopicWait::Watermarks);
-    }
-
-    fn wake_watches(&mut self, queue: QueueSlot, is_concerned: impl Fn(TopicWait) -> bool) {
-        while let Some(view) = self.topics.views.get_mut(&queue)
-            && let Some(at) = view.watches.iter().position(|(_, wait)| is_concerned(*wait))
-        {
-            let (key, _) = view.watches.swap_remove(at);
-            self.ops.make_ready(key);
-        }
-    }
-
-    /// Drops the view of a queue. Its watches look for the queue again.
-    pub(crate) fn forget_topic(&mut self, queue: QueueSlot) {
-        self.wake_watches(queue, |_| true);
-        self.topics.bytes -= self.topics.views.remove(&queue).map_or(0, |view| view.bytes);
-    }
-
-    /// Drops all views, because something that another broker has done may have been missed.
-    pub(crate) fn forget_topics(&mut self) {
-        self.topics.bytes = 0;
-        for (key, _) in mem::take(&mut self.topics.views).into_values().flat_map(|view| view.watches) {
-            self.ops.make_ready(key);
-        }
     }
 
     /// Finds the queue of a Kafka partition. A queue that was created again under the same name is another topic.

@@ -13,7 +13,7 @@ impl<T: Copy> Log<T> {
         if self.topics.bytes > bytes_max {
             let others = self.topics.views.keys().copied().filter(|&queue| queue != growing);
             let idle = others.filter(|&queue| !self.topics.is_watched(queue) && !self.is_queue_held(queue));
-            idle.collect::<Vec<_>>().into_iter().for_each(|queue| self.forget_topic(queue));
+            idle.collect::<Vec<_>>().into_iter().for_each(|queue| self.topics.forget(queue, &mut self.ops));
         }
         self.topics.bytes <= bytes_max
     }
@@ -31,7 +31,8 @@ impl<T: Copy> Log<T> {
         let has_more = mem::take(&mut ranks.unranked) > ranks.last_number() || view.next_page.is_some();
         view.next_page = (has_more && ranks.room() > 0).then(|| ranks.last_number());
         for row in rows {
-            self.publish_head(self.cache.partition_by_id(row.id).expect("the page was just cached"));
+            let partition = self.cache.partition_by_id(row.id).expect("the page was just cached");
+            self.topics.publish_head(&self.cache[partition], &mut self.ops);
         }
     }
 }

@@ -7,8 +7,8 @@ use queen_model::kafka::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{TopicOp, TopicView};
-use crate::Log;
+use super::{TopicOp, TopicView, Topics};
+use crate::rows::cache::Cache;
 
 /// Digests of a view's partitions, which do not depend on the order of their changes.
 #[derive(Debug, Default)]
@@ -60,23 +60,6 @@ impl TopicView {
     }
 }
 
-impl<T: Copy> Log<T> {
-    pub(crate) fn tagged_topic_op(&self, request: TaggedTopicRequest) -> TopicOp {
-        let TaggedTopicRequest { tenant, name, since, wait, max_wait_ms } = request;
-        let view = self.cache.queue(tenant, &name).and_then(|queue| self.topics.views.get(&queue));
-        // The broker that has made any other tag may know more than this one. The answer must not go back behind it.
-        let is_watch = max_wait_ms > 0 && view.zip(since).is_some_and(|(view, since)| view.origin == since.origin);
-        let wait = if max_wait_ms == 0 { TopicWait::Refresh } else { wait };
-        TopicOp {
-            request: TopicRequest { tenant, name, seen: 0, wait },
-            known: Known::Tag(since),
-            until_us: self.mono_us + max_wait_ms * 1000,
-            refreshed: is_watch,
-            needs_new_partitions: !is_watch,
-        }
-    }
-}
-
 /// How a request says what its sender knows.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Known {
@@ -84,4 +67,21 @@ pub(super) enum Known {
     Version,
     /// By a tag, unless it knows nothing.
     Tag(Option<TopicTag>),
+}
+
+impl Topics {
+    pub(crate) fn tagged_topic_op(&self, request: TaggedTopicRequest, cache: &Cache, mono_us: u64) -> TopicOp {
+        let TaggedTopicRequest { tenant, name, since, wait, max_wait_ms } = request;
+        let view = cache.queue(tenant, &name).and_then(|queue| self.views.get(&queue));
+        // The broker that has made any other tag may know more than this one. The answer must not go back behind it.
+        let is_watch = max_wait_ms > 0 && view.zip(since).is_some_and(|(view, since)| view.origin == since.origin);
+        let wait = if max_wait_ms == 0 { TopicWait::Refresh } else { wait };
+        TopicOp {
+            request: TopicRequest { tenant, name, seen: 0, wait },
+            known: Known::Tag(since),
+            until_us: mono_us + max_wait_ms * 1000,
+            refreshed: is_watch,
+            needs_new_partitions: !is_watch,
+        }
+    }
 }

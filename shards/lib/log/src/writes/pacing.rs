@@ -50,6 +50,7 @@ pub(crate) struct Pacing {
     quickest_us: u64,
     quickest_until_us: u64,
     fixed_rows: Option<usize>,
+    is_store_serial: bool,
 }
 
 /// The [weight](Work::weight_rows) of some work without the timers that it fires and the dead letters that it removes.
@@ -65,6 +66,10 @@ pub(crate) fn clients_rows(work: &Work) -> usize {
 }
 
 impl Pacing {
+    pub(crate) fn new(commits_max: usize) -> Self {
+        Self { is_store_serial: commits_max == 1, ..Self::default() }
+    }
+
     /// Notes that clients' writes of this [weight](queen_model::store::Work::weight_rows) go to the store.
     pub(crate) fn note_written(&mut self, rows: usize, mono_us: u64) {
         if rows > 0 {
@@ -99,39 +104,26 @@ impl Pacing {
     pub(crate) fn wide_rows(&self, age_us: u64) -> usize {
         self.fixed_rows.unwrap_or(self.small_rows() * (1 + (age_us / GROWTH_US) as usize))
     }
-}
 
-impl<T: Copy> Log<T> {
     /// How many rows a step of maintenance should write now.
-    #[must_use]
-    pub fn step_rows(&self) -> u32 {
-        let pacing = &self.pacing;
-        let least = if self.mono_us < pacing.writes_until_us { pacing.small_rows() } else { ROWS_MAX };
-        pacing.recent_rows(self.mono_us).into_iter().fold(least, usize::max).min(ROWS_MAX) as u32
-    }
-
-    /// Gives small steps this size, for tests.
-    pub fn set_small_step_rows(&mut self, rows: usize) {
-        self.pacing.fixed_rows = Some(rows);
+    pub(crate) fn step_rows(&self, mono_us: u64) -> u32 {
+        let least = if mono_us < self.writes_until_us { self.small_rows() } else { ROWS_MAX };
+        self.recent_rows(mono_us).into_iter().fold(least, usize::max).min(ROWS_MAX) as u32
     }
 
     /// Whether a new operation on this many partitions is wide. A store that commits in parallel lets others pass anyway.
-    pub(crate) fn class_by_width(&self, width: usize) -> Class {
-        let would_delay = self.mono_us < self.pacing.narrow_until_us && self.config.commits_max == 1;
-        if would_delay && width > self.pacing.small_rows() {
-            Class::Wide { since_us: self.mono_us }
-        } else {
-            Class::Ordinary
-        }
+    pub(crate) fn class_by_width(&self, width: usize, mono_us: u64) -> Class {
+        let would_delay = mono_us < self.narrow_until_us && self.is_store_serial;
+        if would_delay && width > self.small_rows() { Class::Wide { since_us: mono_us } } else { Class::Ordinary }
     }
 
     /// Whether clients write, but so little that bulk work takes its smallest steps.
-    pub(crate) fn are_steps_small(&self) -> bool {
-        self.step_rows() as usize <= self.pacing.small_rows()
+    pub(crate) fn are_steps_small(&self, mono_us: u64) -> bool {
+        self.step_rows(mono_us) as usize <= self.small_rows()
     }
 
     /// The class of a client's new operation.
-    pub(crate) fn classify(&mut self, kind: &Kind) -> Class {
+    pub(crate) fn classify(&mut self, kind: &Kind, mono_us: u64) -> Class {
         let (width, bytes) = match kind {
             Kind::Push(push) => {
                 (push.parts.len(), push.request.parts.iter().map(|part| part.records.bytes.len()).sum())
@@ -143,12 +135,25 @@ impl<T: Copy> Log<T> {
             Kind::CreatePartitions(_, partitions) => (partitions.len(), 0),
             _ => return Class::Ordinary,
         };
-        let class = self.class_by_width(width);
+        let class = self.class_by_width(width, mono_us);
         // Acks do not count: the consumers of a wide load would slow it down.
         if bytes == 0 || width > small_write::PARTITIONS_MAX || class != Class::Ordinary {
             return class;
         }
-        self.pacing.narrow_until_us = self.mono_us + ACTIVE_US;
+        self.narrow_until_us = mono_us + ACTIVE_US;
         if bytes <= small_write::BYTES_MAX { Class::Small } else { Class::Ordinary }
+    }
+}
+
+impl<T: Copy> Log<T> {
+    /// How many rows a step of maintenance should write now.
+    #[must_use]
+    pub fn step_rows(&self) -> u32 {
+        self.pacing.step_rows(self.mono_us)
+    }
+
+    /// Gives small steps this size, for tests.
+    pub fn set_small_step_rows(&mut self, rows: usize) {
+        self.pacing.fixed_rows = Some(rows);
     }
 }

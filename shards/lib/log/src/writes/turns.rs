@@ -18,7 +18,7 @@ use std::{
 use super::direct::{GATHER_US, Route};
 use crate::{
     Log, News,
-    ops::operations::{OpKey, Wait},
+    ops::operations::{OpKey, Operations, Wait},
     rows::table::{GroupSlot, PartitionSlot},
 };
 
@@ -146,6 +146,46 @@ impl Turns {
             self.ends.remove(&(pause.until_us, row));
         }
     }
+
+    /// Holds back the next write of a shared cursor until this time, and then leaves it to a transaction, if one is named.
+    pub(crate) fn pass<T>(
+        &mut self,
+        row: Row,
+        from_us: u64,
+        transaction: Option<OpKey>,
+        mono_us: u64,
+        ops: &mut Operations<T>,
+    ) {
+        if self.pauses.get(&row).is_some_and(|pause| pause.reason != Reason::OtherBroker) {
+            self.end_pause(row, ops);
+        }
+        if from_us > mono_us {
+            self.begin(row, Pause { until_us: from_us, reason: Reason::Spacing(transaction) });
+        } else {
+            self.reserve(row, transaction, mono_us);
+        }
+    }
+
+    /// Frees the cursors that a finished transaction has not used.
+    pub(crate) fn end_reservations<T>(&mut self, key: OpKey, ops: &mut Operations<T>) {
+        let own = self.pauses.iter().filter(|(_, pause)| pause.reason == Reason::Reserved(key));
+        Vec::from_iter(own.map(|(&row, _)| row)).into_iter().for_each(|row| self.end_pause(row, ops));
+    }
+
+    pub(crate) fn end_due_pauses<T>(&mut self, mono_us: u64, ops: &mut Operations<T>) {
+        while let Some(&(_, row)) = self.ends.first().filter(|(until_us, _)| *until_us <= mono_us) {
+            let reason = self.pauses[&row].reason;
+            self.end_pause(row, ops);
+            if let Reason::Spacing(transaction) = reason {
+                self.reserve(row, transaction, mono_us);
+            }
+        }
+    }
+
+    fn end_pause<T>(&mut self, row: Row, ops: &mut Operations<T>) {
+        self.end(row);
+        ops.wake(&Wait::Turn(row));
+    }
 }
 
 impl<T: Copy> Log<T> {
@@ -160,7 +200,7 @@ impl<T: Copy> Log<T> {
         }
         self.ops.wait(key, Wait::Turn(row));
         if matches!(reason, Reason::Gathering(enough) if self.ops.waiters(&Wait::Turn(row)).len() >= enough) {
-            self.end_pause(row);
+            self.turns.end_pause(row, &mut self.ops);
         }
         true
     }
@@ -169,39 +209,6 @@ impl<T: Copy> Log<T> {
     pub(crate) fn await_transactions_turn(&mut self, key: OpKey, row: Row) -> bool {
         let reason = self.turns.pauses.get(&row).map(|pause| pause.reason);
         !matches!(reason, Some(Reason::Reserved(other)) if key.serial() <= other.serial()) && self.await_turn(key, row)
-    }
-
-    /// Holds back the next write of a shared cursor until this time, and then leaves it to a transaction, if one is named.
-    pub(crate) fn pass_turn(&mut self, row: Row, from_us: u64, transaction: Option<OpKey>) {
-        if self.turns.pauses.get(&row).is_some_and(|pause| pause.reason != Reason::OtherBroker) {
-            self.end_pause(row);
-        }
-        if from_us > self.mono_us {
-            self.turns.begin(row, Pause { until_us: from_us, reason: Reason::Spacing(transaction) });
-        } else {
-            self.turns.reserve(row, transaction, self.mono_us);
-        }
-    }
-
-    /// Frees the cursors that a finished transaction has not used.
-    pub(crate) fn end_reservations(&mut self, key: OpKey) {
-        let own = self.turns.pauses.iter().filter(|(_, pause)| pause.reason == Reason::Reserved(key));
-        Vec::from_iter(own.map(|(&row, _)| row)).into_iter().for_each(|row| self.end_pause(row));
-    }
-
-    pub(crate) fn end_due_pauses(&mut self) {
-        while let Some(&(_, row)) = self.turns.ends.first().filter(|(until_us, _)| *until_us <= self.mono_us) {
-            let reason = self.turns.pauses[&row].reason;
-            self.end_pause(row);
-            if let Reason::Spacing(transaction) = reason {
-                self.turns.reserve(row, transaction, self.mono_us);
-            }
-        }
-    }
-
-    fn end_pause(&mut self, row: Row) {
-        self.turns.end(row);
-        self.ops.wake(&Wait::Turn(row));
     }
 
     /// How many writes of a row have lost since the last one that was stored.

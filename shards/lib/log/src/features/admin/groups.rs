@@ -46,7 +46,7 @@ impl<T: Copy> Log<T> {
             Admin::Group(GroupStep {
                 change: op.change.clone(),
                 after: op.after.clone(),
-                limit: STEP_QUEUES.min(self.step_rows()),
+                limit: STEP_QUEUES.min(self.pacing.step_rows(self.mono_us)),
             }),
         )
     }

@@ -38,7 +38,7 @@ impl<T: Copy> Log<T> {
                 let queue = self.put_queue(&row, groups);
                 // A new window buffer or delay changes when candidates become ready.
                 self.evaluate_queue(queue);
-                self.wake_awaiting_creation();
+                self.waitlists.wake_awaiting_creation(&mut self.ops);
                 self.retention.queue_configured(&row, self.mono_us);
                 self.tell(News::Configured { tenant: row.tenant, queue: Arc::clone(&row.name) });
                 self.finish(key, Answer::Configured(row));

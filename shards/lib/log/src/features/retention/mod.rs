@@ -89,7 +89,7 @@ impl<T: Copy> Log<T> {
         if self.retention.is_round_due(self.mono_us) {
             self.start_round();
         }
-        let limit = self.step_rows();
+        let limit = self.pacing.step_rows(self.mono_us);
         if let Some((job, work)) = self.retention.sizes.take_job(limit as usize, self.mono_us) {
             self.start(Job::Retention(job), work);
         }

@@ -67,7 +67,7 @@ impl<T: Copy> Log<T> {
     pub(super) fn start_round(&mut self) {
         self.retention.rounds.in_flight = true;
         self.retention.rounds.next_page = Some(QueueId::default());
-        self.start(Job::Retention(RetentionJob::Round), prune(self.step_rows()));
+        self.start(Job::Retention(RetentionJob::Round), prune(self.pacing.step_rows(self.mono_us)));
     }
 
     pub(super) fn round_step_done(&mut self, done: Done) {
@@ -82,7 +82,7 @@ impl<T: Copy> Log<T> {
             }
             done => panic!("a round of retention was answered with {done:?}"),
         }
-        let limit = self.step_rows();
+        let limit = self.pacing.step_rows(self.mono_us);
         if let Some(work) =
             if is_pruning { Some(prune(limit)) } else { self.retention.rounds.next_work(limit, self.mono_us) }
         {

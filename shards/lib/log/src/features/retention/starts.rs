@@ -30,7 +30,7 @@ impl<T: Copy> Log<T> {
 
     /// Has the store move the next starts of a request to delete messages.
     pub(crate) fn step_delete_records(&mut self, key: OpKey, left: &mut RecordDeletion) -> StepResult {
-        let starts = left.starts.drain(..left.starts.len().min(self.step_rows() as usize)).collect();
+        let starts = left.starts.drain(..left.starts.len().min(self.pacing.step_rows(self.mono_us) as usize)).collect();
         self.start_admin(key, Admin::DeleteRecords(Arc::new(RecordDeletion { queue: left.queue.clone(), starts })))
     }
 

@@ -70,7 +70,7 @@ impl<T: Copy> Log<T> {
         {
             return search;
         }
-        self.leave_room(key);
+        self.room.leave(key, &mut self.ops);
         let bytes = search.picks.iter().map(|(.., picked)| picked.bytes).sum();
         if search.picks.is_empty() {
             op.claimed.extend(search.errors.drain(..).map(|(turn, error)| Claimed {
@@ -80,7 +80,7 @@ impl<T: Copy> Log<T> {
             }));
         } else if !self.can_plan_writes() {
             search.is_stalled = true;
-        } else if self.has_answer_room(bytes) && self.take_answer_room(key, bytes) {
+        } else if self.answer_room.fits(bytes) && self.take_answer_room(key, bytes) {
             search.picks.drain(..).for_each(|(turn, cursor, picked)| self.join_claim(key, op, turn, cursor, picked));
             self.hand_on_waiting(key, op);
         } else {
@@ -176,7 +176,7 @@ impl<T: Copy> Log<T> {
             }
             None if is_open || has_progress || self.ops[key].waits() > waits_before => {}
             None => match picked.visible_us {
-                Some(at_us) => self.set_availability(cursor, Availability::Later(at_us)),
+                Some(at_us) => _ = self.set_availability(group, partition, Availability::Later(at_us)),
                 None => self.evaluate_or_drop(group, partition),
             },
         }
@@ -191,16 +191,10 @@ impl<T: Copy> Log<T> {
     }
 
     /// Whether a cursor may have records now. If not, the group's timer is set for when it does.
-    fn is_available(&mut self, cursor @ (group, partition): CursorKey) -> bool {
+    fn is_available(&mut self, (group, partition): CursorKey) -> bool {
         let (row, queue) = (&self.cache[partition], self.cache.queue_of(partition));
         let availability = self.groups[group].availability(partition, row, queue, self.now_us());
-        self.set_availability(cursor, availability);
-        availability == Availability::Now
-    }
-
-    fn set_availability(&mut self, (group, partition): CursorKey, availability: Availability) {
-        self.groups[group].update_candidate(partition, availability);
-        self.set_group_timer(group);
+        self.set_availability(group, partition, availability)
     }
 
     /// Finds where a group starts in a partition without a cursor. Returns whether the operation has to wait.
@@ -233,7 +227,7 @@ impl<T: Copy> Log<T> {
         given_up.into_iter().for_each(|offsets| write.ledger.settle(offsets, Settlement::Done));
         empty.into_iter().for_each(|offsets| write.ledger.pass(offsets));
         if write.ledger.first_claimable(now_us).is_some_and(|offset| offset < end) {
-            self.wake_parked(cursor.0, cursor.1);
+            self.groups[cursor.0].wake_parked(cursor.1, &mut self.ops);
         }
     }
 

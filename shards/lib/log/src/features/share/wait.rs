@@ -67,7 +67,7 @@ impl<T: Copy> Log<T> {
         waiting.topics.iter().for_each(|&topic| self.waitlists.add_fetch(key, topic));
         self.deadlines.wake_at(waiting.wakeup_us, key);
         self.refresh.schedule(self.config.refresh_intervals_us, self.mono_us);
-        self.leave_room(key);
+        self.room.leave(key, &mut self.ops);
         let parked = &mut self.ops[key];
         (parked.parked, parked.rounds) = (true, 0);
         parked.absent.clear();
@@ -79,7 +79,7 @@ impl<T: Copy> Log<T> {
     pub(crate) fn hand_on_waiting(&mut self, key: OpKey, op: &mut ShareOp) {
         for (group, partition) in self.unlist(key, &mut op.waiting) {
             if self.groups.get(group).is_some_and(|group| group.is_ready(partition)) {
-                self.wake_parked(group, partition);
+                self.groups[group].wake_parked(partition, &mut self.ops);
             }
         }
     }

@@ -224,7 +224,7 @@ impl<T: Copy> Log<T> {
         let mut wait_for = |due: Due, turn_us: i64| {
             next_us.push(if turn_us > due.at_us { turn_us + jitter_us } else { turn_us });
         };
-        let mut tally = Tally { more, step_rows: self.step_rows() as usize, ..Tally::default() };
+        let mut tally = Tally { more, step_rows: self.pacing.step_rows(self.mono_us) as usize, ..Tally::default() };
         for rows in firing::by_partition(rows) {
             let turns = rows.iter().map(|row| (row.due, self.timers.turn_us(row.due, is_shared)));
             let (due, turn_us) = turns.min_by_key(|(_, turn_us)| *turn_us).expect("no group is empty");

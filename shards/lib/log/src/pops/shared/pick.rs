@@ -239,7 +239,7 @@ impl<T: Copy> Log<T> {
         slices.iter().for_each(|slice| write.ledger.claim(slice.from..slice.to, lease));
         picks.empty.iter().for_each(|offsets| write.ledger.pass(offsets.clone()));
         if write.ledger.first_claimable(now_us).is_some_and(|offset| offset < end) {
-            self.wake_parked(group, partition);
+            self.groups[group].wake_parked(partition, &mut self.ops);
         }
         (tag, version)
     }

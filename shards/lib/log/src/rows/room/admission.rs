@@ -4,10 +4,14 @@ use std::collections::VecDeque;
 
 use queen_model::request::{Answer, Failure};
 
+use super::RowMemory;
 use crate::{
     Log,
     meter::HashMap,
-    ops::{kind::Kind, operations::OpKey},
+    ops::{
+        kind::Kind,
+        operations::{OpKey, Operations},
+    },
 };
 
 /// A request that names at most this many partitions never waits.
@@ -51,29 +55,31 @@ impl<T: Copy> Log<T> {
         } else if width > NARROW.min(fitting / 2) {
             self.ops.suspend(key);
             self.room.admission.waiting.push_back((key, width));
-            self.admit_waiting();
+            self.room.admit_waiting(&mut self.ops);
         }
     }
+}
 
+impl RowMemory {
     /// Notes that an operation has ended, or only waits for messages from now on.
-    pub(crate) fn leave_room(&mut self, key: OpKey) {
-        let admission = &mut self.room.admission;
+    pub(crate) fn leave<T>(&mut self, key: OpKey, ops: &mut Operations<T>) {
+        let admission = &mut self.admission;
         if let Some(width) = admission.running.remove(&key) {
             admission.width -= width;
-            self.admit_waiting();
+            self.admit_waiting(ops);
         }
     }
 
-    fn admit_waiting(&mut self) {
-        let (fitting, admission) = (self.room.partitions_max(), &mut self.room.admission);
+    fn admit_waiting<T>(&mut self, ops: &mut Operations<T>) {
+        let (fitting, admission) = (self.partitions_max(), &mut self.admission);
         while let Some(&(key, width)) = admission.waiting.front() {
-            if self.ops.get(key).is_some() {
+            if ops.get(key).is_some() {
                 if admission.width > 0 && admission.width + width > fitting {
                     return;
                 }
                 admission.width += width;
                 admission.running.insert(key, width);
-                self.ops.resume(key);
+                ops.resume(key);
             }
             admission.waiting.pop_front();
         }

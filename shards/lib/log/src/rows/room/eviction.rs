@@ -154,7 +154,7 @@ impl<T: Copy> Log<T> {
             for &partition in partitions {
                 self.groups[group].note_eviction(partition, &self.cache[partition], now_us, leased_check_us);
             }
-            self.set_group_timer(group);
+            self.deadlines.set_group(group, &mut self.groups[group]);
         }
         self.forget_partitions(queue, partitions);
     }

@@ -1,0 +1,97 @@
+//! Keeps the views of topics up to date, and wakes their watches.
+
+use std::mem;
+
+use queen_model::{
+    kafka::request::{Head, TopicWait, index_of},
+    row::QueueRow,
+};
+
+use super::{HEAD_BYTES, TopicOp, Topics, is_ranked};
+use crate::{
+    ops::operations::{OpKey, Operations},
+    rows::{
+        cache::{Cache, Partition},
+        table::QueueSlot,
+    },
+};
+
+impl Topics {
+    /// Tells the watches if a queue's row has changed.
+    pub(crate) fn publish_row<T>(&mut self, queue: QueueSlot, row: &QueueRow, ops: &mut Operations<T>) {
+        let Some(view) = self.views.get_mut(&queue).filter(|view| view.row != *row) else { return };
+        if is_ranked(row) != is_ranked(&view.row) {
+            return self.forget(queue, ops);
+        }
+        self.changes += 1;
+        view.version += 1;
+        (view.row, view.metadata_version) = (row.clone(), view.version);
+        self.wake_watches(queue, ops, |_| true);
+    }
+
+    /// Tells the watches if a partition is new, or its watermarks or epochs have changed.
+    pub(crate) fn publish_head<T>(&mut self, row: &Partition, ops: &mut Operations<T>) {
+        let Some(view) = self.views.get_mut(&row.queue) else { return };
+        let index = match &mut view.ranks {
+            None => index_of(&row.name),
+            Some(ranks) if row.number > ranks.last_number() && ranks.room() > 0 => {
+                ranks.unranked = ranks.unranked.max(row.number);
+                view.next_page = Some(ranks.last_number());
+                return self.wake_watches(row.queue, ops, |_| true);
+            }
+            Some(ranks) => {
+                ranks.partitions.binary_search_by_key(&row.number, |(number, _)| *number).ok().map(|rank| rank as u32)
+            }
+        };
+        let Some(index) = index else { return };
+        let head = Head { index, id: row.id, watermarks: row.watermarks(), epochs: row.epochs.clone() };
+        if view.versions.get(&index).is_some_and(|version| view.heads[version] == head) {
+            return;
+        }
+        self.changes += 1;
+        view.version += 1;
+        view.digests.toggle(&head);
+        view.heads.insert(view.version, head);
+        let before = view.versions.insert(index, view.version);
+        match before {
+            Some(version) => view.digests.toggle(&view.heads.remove(&version).expect("each version has a head")),
+            None => {
+                view.metadata_version = view.version;
+                view.bytes += HEAD_BYTES + row.name.len();
+                self.bytes += HEAD_BYTES + row.name.len();
+            }
+        }
+        self.wake_watches(row.queue, ops, |wait| before.is_none() || wait == TopicWait::Watermarks);
+    }
+
+    fn wake_watches<T>(&mut self, queue: QueueSlot, ops: &mut Operations<T>, is_concerned: impl Fn(TopicWait) -> bool) {
+        while let Some(view) = self.views.get_mut(&queue)
+            && let Some(at) = view.watches.iter().position(|(_, wait)| is_concerned(*wait))
+        {
+            let (key, _) = view.watches.swap_remove(at);
+            ops.make_ready(key);
+        }
+    }
+
+    /// Drops the view of a queue. Its watches look for the queue again.
+    pub(crate) fn forget<T>(&mut self, queue: QueueSlot, ops: &mut Operations<T>) {
+        self.wake_watches(queue, ops, |_| true);
+        self.bytes -= self.views.remove(&queue).map_or(0, |view| view.bytes);
+    }
+
+    /// Drops all views, because something that another broker has done may have been missed.
+    pub(crate) fn forget_all<T>(&mut self, ops: &mut Operations<T>) {
+        self.bytes = 0;
+        for (key, _) in mem::take(&mut self.views).into_values().flat_map(|view| view.watches) {
+            ops.make_ready(key);
+        }
+    }
+
+    /// Removes the traces of a watch that has been answered.
+    pub(crate) fn end_watch(&mut self, key: OpKey, op: &TopicOp, cache: &Cache) {
+        let queue = cache.queue(op.request.tenant, &op.request.name);
+        if let Some(view) = queue.and_then(|queue| self.views.get_mut(&queue)) {
+            view.watches.retain(|(watch, _)| *watch != key);
+        }
+    }
+}
