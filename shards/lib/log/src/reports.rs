@@ -12,10 +12,11 @@ use queen_model::{
 };
 
 use crate::{
-    Log,
-    appends::routing::HiddenPushes,
+    appends::routing::{HiddenPush, HiddenPushes},
     changed_queues::ChangedQueues,
+    core::Core,
     meter::HashMap,
+    ops::feature::Feature,
     peers::hints::{News, PartitionName},
     queue_meters::QueueMeters,
     reads::damage::{DamageReports, DamagedSegment},
@@ -25,7 +26,7 @@ use crate::{
 
 /// The reports that the caller has not taken yet, and the delivery times.
 #[derive(Debug, Default)]
-pub(crate) struct Reports {
+pub struct Reports {
     damaged: DamageReports,
     /// Partitions whose newest messages the store has lost.
     lost: Vec<PartitionId>,
@@ -39,7 +40,7 @@ pub(crate) struct Reports {
     delivery_latencies: Latencies,
     meters: QueueMeters,
     replays: Replays,
-    /// The cursors of [`Log::split_retries`], and when an operator had last changed their groups.
+    /// The cursors of [`Log::split_retries`](crate::Log::split_retries), and when an operator had last changed their groups.
     split_retries: HashMap<(GroupSlot, PartitionSlot), i64>,
 }
 
@@ -62,6 +63,10 @@ impl Reports {
 
     pub(crate) fn replays(&self) -> &Replays {
         &self.replays
+    }
+
+    pub(crate) fn replays_mut(&mut self) -> &mut Replays {
+        &mut self.replays
     }
 
     pub(crate) fn split_retries(&mut self) -> &mut HashMap<(GroupSlot, PartitionSlot), i64> {
@@ -98,72 +103,67 @@ impl Reports {
         self.delivery_times.record(waited_us, messages);
         self.delivery_latencies.record(waited_us, messages);
     }
-}
 
-impl<T: Copy> Log<T> {
     /// Takes the segments that could not be decoded since the last call, each with its partition. Readers stop
     /// before them.
     pub fn take_corrupt_segments(&mut self) -> Vec<(PartitionId, DamagedSegment)> {
-        self.reports.damaged.take()
+        self.damaged.take()
     }
 
     /// Takes the partitions in which the store was found to have lost committed messages since the last call. Their
     /// logs continue from where they end now.
     pub fn take_lost_partitions(&mut self) -> Vec<PartitionId> {
-        mem::take(&mut self.reports.lost)
+        mem::take(&mut self.lost)
     }
 
     /// Takes what new groups were found to skip since the last call. Each message is reported once, by the broker that
     /// has created the group.
     pub fn take_skipped(&mut self) -> Vec<Skipped> {
-        mem::take(&mut self.reports.skipped)
+        mem::take(&mut self.skipped)
     }
 
     /// Takes the queues that were created, or found in the store, since the last call.
     pub fn take_found_queues(&mut self) -> Vec<(TenantId, Arc<str>)> {
-        mem::take(&mut self.reports.found_queues)
+        mem::take(&mut self.found_queues)
     }
 
     /// Takes the news for other brokers since the last call. Always empty unless [`tells`](crate::LogConfig::tells) is
     /// set.
     pub fn take_news(&mut self) -> Vec<News> {
-        mem::take(&mut self.reports.news)
+        mem::take(&mut self.news)
     }
 
     /// Takes the queues whose backlogs are known to have changed since the last call, in no order. If there were more
     /// than a few hundred, these are the last ones.
     pub fn take_changed_queues(&mut self) -> Vec<QueueId> {
-        self.reports.changed_queues.take()
+        self.changed_queues.take()
     }
 
     /// Whether this broker may have created or deleted a queue since the last call.
     pub fn take_queue_list_changed(&mut self) -> bool {
-        self.reports.changed_queues.take_list_changed()
-    }
-
-    /// What is measured of each queue.
-    pub fn queue_meters(&mut self) -> &mut QueueMeters {
-        &mut self.reports.meters
-    }
-
-    /// What groups replay.
-    pub fn replays(&mut self) -> &mut Replays {
-        &mut self.reports.replays
+        self.changed_queues.take_list_changed()
     }
 
     /// Returns how long messages had waited when they were first delivered to each group. Messages that are older than the
     /// group are not counted.
     #[must_use]
     pub fn delivery_times(&self) -> TimeHistogram {
-        self.reports.delivery_times
+        self.delivery_times
     }
 
     /// The same times in finer buckets.
     #[must_use]
     pub fn delivery_latencies(&self) -> &Latencies {
-        &self.reports.delivery_latencies
+        &self.delivery_latencies
     }
 
+    /// Takes the tenants, queues and partitions of pushes that Kafka's consumers do not get: one an hour for each queue.
+    pub fn take_hidden_pushes(&mut self) -> Vec<HiddenPush> {
+        self.hidden_pushes.take()
+    }
+}
+
+impl<F: Feature> Core<F> {
     /// Announces to other brokers that a partition has messages to pop.
     pub(crate) fn tell_available(&mut self, partition: PartitionSlot) {
         if self.config.tells {

@@ -9,46 +9,26 @@ use queen_ids::TenantId;
 use queen_model::{
     clearance::{Clearance, Operation, Resource},
     id::PartitionId,
-    request::{Answer, Failure, PushPart, PushRequest},
+    request::{Failure, PushPart},
 };
 
 use crate::{
-    Log, StepResult,
+    core::Core,
     meter::tick,
     ops::{
-        kind::{AckOp, Kind},
-        operations::OpKey,
+        feature::Feature,
+        kind::AckOp,
+        operations::{OpKey, StepResult},
     },
     rows::{resolve::Resolution, table::QueueSlot},
 };
-
-/// No queue is read for a push that does not wait for it while the log has this many operations of its own.
-const OWN_OPS_MAX: usize = 256;
-
-impl From<Failure> for StepResult {
-    fn from(failure: Failure) -> Self {
-        Self::Answer(Answer::Failed(failure))
-    }
-}
 
 /// The queues that pushes may not create.
 pub(crate) fn required_queues(parts: &[PushPart]) -> impl Iterator<Item = &Arc<str>> {
     parts.iter().filter(|part| part.must_exist).map(|part| &part.queue)
 }
 
-impl<T: Copy> Log<T> {
-    /// The queues that a push may not create, and that are not cached.
-    pub fn unknown_queues<'p>(&self, push: &'p PushRequest) -> impl Iterator<Item = &'p Arc<str>> {
-        required_queues(&push.parts).filter(|name| self.cache.queue(push.tenant, name).is_none())
-    }
-
-    /// Reads some of those queues, so that they are cached when the push is sent again.
-    pub fn read_unknown_queues(&mut self, push: &PushRequest, mono_us: u64) {
-        self.mono_us = mono_us;
-        let names: Vec<_> = self.unknown_queues(push).take(OWN_OPS_MAX.saturating_sub(self.ops.own())).collect();
-        names.into_iter().for_each(|name| self.spawn(Kind::Queue(push.tenant, Arc::clone(name))));
-    }
-
+impl<F: Feature> Core<F> {
     /// Checks that these queues exist.
     pub(crate) fn require_queues<'n>(
         &mut self,

@@ -37,9 +37,10 @@ fn first_word(text: &str) -> &str {
 #[test]
 fn the_fields_of_the_logs_parts_are_private() {
     let structs = structs(Path::new("src"));
-    let log = structs.iter().find(|found| found.name == "Log").expect("the log");
-    let types: Vec<_> = log.fields.iter().filter_map(|field| Some(first_word(field.split_once(": ")?.1))).collect();
-    assert!(types.contains(&"Commits"), "the parts are found: {types:?}");
+    let holders = structs.iter().filter(|found| ["Core", "Features", "Transactions"].contains(&&*found.name));
+    let fields = holders.flat_map(|holder| &holder.fields);
+    let types: Vec<_> = fields.filter_map(|field| Some(first_word(field.split_once(": ")?.1))).collect();
+    assert!(["Commits", "Timers", "Bundles"].iter().all(|part| types.contains(part)), "the parts are found: {types:?}");
     // These two are plain values of the public interface.
     let is_part = |name: &str| types.contains(&name) && !["LogConfig", "Counters"].contains(&name);
     for Struct { name, fields } in structs.iter().filter(|found| is_part(&found.name)) {

@@ -320,7 +320,7 @@ impl Role {
             }
         }
         more |= self.start_loads();
-        for (tenant, queue) in self.log.take_found_queues() {
+        for (tenant, queue) in self.log.reports_mut().take_found_queues() {
             self.note_queue(Some(tenant), &queue);
         }
         for (caller, answer) in self.log.take_answers() {
@@ -339,7 +339,7 @@ impl Role {
         // The answers need not wait for the rest of this turn and the start of the next.
         self.port.flush();
         let standby = self.unconfirmed.turn(self.timeout, &self.database, &self.port);
-        for (partition_id, damaged) in self.log.take_corrupt_segments() {
+        for (partition_id, damaged) in self.log.reports_mut().take_corrupt_segments() {
             tracing::error!(
                 tenant = %damaged.tenant,
                 queue = &*damaged.queue,
@@ -352,10 +352,10 @@ impl Role {
                  moved to resume_offset"
             );
         }
-        for partition in self.log.take_lost_partitions() {
+        for partition in self.log.reports_mut().take_lost_partitions() {
             tracing::error!(%partition, "the database lost committed messages; the partition continues without them");
         }
-        for Skipped { tenant, queue, group, messages } in self.log.take_skipped() {
+        for Skipped { tenant, queue, group, messages } in self.log.reports_mut().take_skipped() {
             tracing::info!(
                 queue = &*queue,
                 group = &*group,
@@ -364,7 +364,7 @@ impl Role {
                 "new consumer group skips older messages; subscriptionMode=all at its first pop would have delivered them"
             );
         }
-        for (tenant, queue, partition) in self.log.take_hidden_pushes() {
+        for (tenant, queue, partition) in self.log.reports_mut().take_hidden_pushes() {
             let warning = queen_model::kafka::routing::HIDDEN_WARNING;
             tracing::warn!(queue = &*queue, partition = &*partition, %tenant, "a message was pushed or scheduled, but {warning}");
         }
@@ -398,7 +398,7 @@ impl Role {
     /// Sends news to peers and processes their messages. True if there may be more.
     fn exchange_with_peers(&mut self, cx: &mut Context<'_>, pauses: &Pauses) -> bool {
         let Some(peers) = &mut self.peers else { return false };
-        for news in self.log.take_news() {
+        for news in self.log.reports_mut().take_news() {
             peers.tell(news);
         }
         let mut has_received = false;
@@ -531,7 +531,7 @@ impl Role {
                 StoreAsk::WatchControl { seen } => self.control.watch(ticket, seen, &self.port),
                 StoreAsk::ControlApplied { version } => self.control.applied(ticket, version, &self.port),
                 StoreAsk::Observe => {
-                    let delivered = self.log.delivery_times();
+                    let delivered = self.log.reports().delivery_times();
                     let [commits, reads] = self.database.times(|times| times.coarse);
                     let observation = StoreObservation { delivered, commits, reads, backlogs: self.survey.watch() };
                     self.port.answer(ticket, StoreAnswer::Observed(Box::new(observation)));
@@ -560,7 +560,7 @@ impl Role {
                 StoreAsk::Latencies => {
                     let [commits, reads] = self.database.times(|times| times.fine.clone());
                     let latencies =
-                        StoreLatencies { deliveries: self.log.delivery_latencies().clone(), commits, reads };
+                        StoreLatencies { deliveries: self.log.reports().delivery_latencies().clone(), commits, reads };
                     self.port.answer(ticket, StoreAnswer::Latencies(Box::new(latencies)));
                 }
                 StoreAsk::CountTransactions => {

@@ -144,7 +144,8 @@ impl Role {
             return;
         }
         let surveys = overview.surveying_since.is_none() && overview.survey_pace.is_due(now);
-        overview.list.is_outdated |= self.log.take_queue_list_changed() || surveys && database.is_shared();
+        overview.list.is_outdated |=
+            self.log.reports_mut().take_queue_list_changed() || surveys && database.is_shared();
         overview.list.read_if_due(database);
         if surveys {
             overview.surveying_since = Some(now);
@@ -153,7 +154,7 @@ impl Role {
             overview.listed.start_if_due(|| overview.leaders.first(), database);
         }
         let take_narrow = || {
-            let mut changed = self.log.take_changed_queues();
+            let mut changed = self.log.reports_mut().take_changed_queues();
             overview.changed_wide.retain(|&queue| overview.leaders.is_wide(queue));
             overview.changed_wide.extend(changed.extract_if(.., |queue| overview.leaders.is_wide(*queue)));
             changed

@@ -13,9 +13,9 @@ use queen_model::{
 };
 
 use crate::{
-    Log,
+    core::Core,
     meter::{HashMap, HashSet},
-    ops::operations::OpKey,
+    ops::{feature::Feature, operations::OpKey},
     rows::{resolve::newest_below, table::PartitionSlot},
 };
 
@@ -63,7 +63,7 @@ pub(crate) fn time_of_id(id: &[u8]) -> Option<i64> {
     i64::try_from(ms).ok()?.checked_mul(1000)
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Looks for a stored message of a partition by its id, among those with a timestamp of `since_us` or later for
     /// whose time of push `counts` holds. One whose segment cannot be decoded is not found.
     pub(crate) fn find_id(

@@ -7,8 +7,11 @@
 use queen_model::{kafka::transactions::Visibility, record::Records, store::JobId};
 
 use crate::{
-    Log,
-    ops::operations::{OpKey, Wait},
+    core::Core,
+    ops::{
+        feature::Feature,
+        operations::{OpKey, Wait},
+    },
     rows::table::PartitionSlot,
     writes::direct::Route,
 };
@@ -85,7 +88,7 @@ impl InflightAppends {
     }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Whether a new segment of a partition can follow the one in commit. At most two segments are chained, and none
     /// follows one that may move.
     pub(crate) fn can_follow(&self, key: PartitionSlot) -> bool {

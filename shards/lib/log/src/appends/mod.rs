@@ -2,7 +2,6 @@
 
 pub(crate) mod body;
 pub(crate) mod dedup;
-mod encryption;
 pub(crate) mod ids;
 pub(crate) mod inflight;
 pub(crate) mod produce;

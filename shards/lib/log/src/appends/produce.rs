@@ -26,8 +26,11 @@ use super::{
     senders::{Admissions, Sender},
 };
 use crate::{
-    Log, StepResult,
-    ops::operations::OpKey,
+    core::Core,
+    ops::{
+        feature::{Event, Feature},
+        operations::{OpKey, StepResult},
+    },
     rows::{catch_up::ReadFor, resolve::Resolution, table::PartitionSlot},
     writes::{
         batch::{MessagePlan, PartPlan},
@@ -176,9 +179,8 @@ fn seems_stale(producers: Option<&Producers>, part: &ProducePart, role: Role) ->
     }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     pub(crate) fn step_produce(&mut self, key: OpKey, produce: &mut ProduceOp) -> StepResult {
-        self.admit(key, produce);
         for index in 0..produce.parts.len() {
             let partition = produce.request.parts[index].to.key;
             if produce.parts[index] != BatchState::Queued || self.produce_queues.first(partition) != Some((key, index))
@@ -307,8 +309,10 @@ impl<T: Copy> Log<T> {
     /// Takes the batches of an operation that has ended out of their produce queues.
     pub(crate) fn produce_ended(&mut self, op: OpKey, produce: &ProduceOp) {
         (0..produce.parts.len()).for_each(|index| self.dequeue(produce.place(op, index)));
+        self.events.push_back(Event::Ended(op, None));
         if let Sender::Finisher(markers) = &produce.sender {
-            self.markers_ended(&markers.id, &produce.parts);
+            let is_marked = |part| matches!(part, &BatchState::Done(Ok(_) | Err(PartitionError::UnknownTopic)));
+            self.events.push_back(Event::MarkersEnded(markers.id.clone(), produce.parts.iter().all(is_marked)));
         }
     }
 

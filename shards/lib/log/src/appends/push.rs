@@ -18,16 +18,20 @@ use super::{
     segment_transactions::SegmentTransactions,
 };
 use crate::{
-    Log, StepResult,
+    core::Core,
     meter::{HashMap, HashSet, tick},
     ops::{
+        feature::Feature,
         kind::{PartState, PushOp},
-        operations::{OpKey, Wait},
+        operations::{OpKey, StepResult, Wait},
     },
     rights::required_queues,
     rows::{cache::Partition, resolve::Resolution, table::PartitionSlot},
-    writes::batch::{AppendPlan, MessagePlan, PartPlan},
-    writes::{direct::Route, pacing::Class},
+    writes::{
+        batch::{AppendPlan, MessagePlan, PartPlan},
+        direct::Route,
+        pacing::Class,
+    },
 };
 
 /// The result of checking one part of a push.
@@ -41,20 +45,18 @@ pub(crate) enum PartCheck {
     QueueGone,
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
+    /// Checks that the queues exist which a push may not create. Returns `None` if it may go on.
+    pub(crate) fn check_push(&mut self, key: OpKey, push: &mut PushOp) -> Option<StepResult> {
+        if !push.is_unchecked {
+            return None;
+        }
+        let step = self.require_queues(key, push.request.tenant, required_queues(&push.request.parts));
+        push.is_unchecked = step.is_some();
+        step
+    }
+
     pub(crate) fn step_push(&mut self, key: OpKey, push: &mut PushOp) -> StepResult {
-        if push.is_unchecked {
-            if let Some(step) = self.require_queues(key, push.request.tenant, required_queues(&push.request.parts)) {
-                return step;
-            }
-            push.is_unchecked = false;
-        }
-        if self.has_job_options && !push.is_admitted {
-            if let Some(step) = self.check_bounds(key, &push.request) {
-                return step;
-            }
-            push.is_admitted = true;
-        }
         let mut stalled = false;
         for index in 0..push.parts.len() {
             if !matches!(push.parts[index], PartState::Todo) {

@@ -39,7 +39,7 @@ impl PushOrder {
     }
 
     /// Removes a part that is planned or given up, and wakes the push behind it.
-    pub(crate) fn remove<T>(&mut self, key: OpKey, request: &PushRequest, part: usize, ops: &mut Operations<T>) {
+    pub(crate) fn remove<F>(&mut self, key: OpKey, request: &PushRequest, part: usize, ops: &mut Operations<F>) {
         if self.0.is_empty() {
             return;
         }
@@ -56,7 +56,7 @@ impl PushOrder {
     }
 
     #[cfg(feature = "invariants")]
-    pub(crate) fn check<T>(&self, ops: &Operations<T>) {
+    pub(crate) fn check<F>(&self, ops: &Operations<F>) {
         assert!(self.0.values().all(|&key| ops.get(key).is_some()), "no push waits for one that has ended");
     }
 }

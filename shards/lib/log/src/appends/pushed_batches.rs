@@ -17,9 +17,10 @@ use queen_model::{
 
 use super::produce::{BatchDecision, Role, judge};
 use crate::{
-    Log,
+    core::Core,
     meter::HashMap,
     ops::{
+        feature::Feature,
         kind::{PartState, PushOp},
         operations::{OpKey, Wait},
     },
@@ -51,7 +52,7 @@ impl Verdicts {
     }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Plans or answers the batches of a part, unless they have to wait. Returns whether the next commit has no room.
     pub(crate) fn step_pushed_batches(
         &mut self,

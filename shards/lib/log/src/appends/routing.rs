@@ -6,14 +6,15 @@ use queen_ids::TenantId;
 use queen_model::{
     id::QueueId,
     kafka::routing::Routing,
+    options::QueueOptions,
     request::{PushPart, PushPartResult},
     timer::{TimerOp, TimerResult},
 };
 
 use crate::{
-    Log,
+    core::Core,
     meter::HashSet,
-    ops::operations::OpKey,
+    ops::{feature::Feature, operations::OpKey},
     rows::{
         resolve::Resolution,
         table::{PartitionSlot, QueueSlot},
@@ -25,7 +26,7 @@ const INTERVAL_US: u64 = 3600 * 1_000_000;
 const QUEUES_MAX: usize = 1000;
 
 /// A tenant, a queue and a partition.
-type HiddenPush = (TenantId, Arc<str>, Arc<str>);
+pub(crate) type HiddenPush = (TenantId, Arc<str>, Arc<str>);
 
 /// The pushes to hidden partitions that were reported lately.
 #[derive(Debug, Default)]
@@ -45,9 +46,13 @@ impl HiddenPushes {
             self.untaken.push(place());
         }
     }
+
+    pub(crate) fn take(&mut self) -> Vec<HiddenPush> {
+        mem::take(&mut self.untaken)
+    }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Finds the partition that gets the pushes for a name. With `make`, creates it if it does not exist.
     pub(crate) fn resolve_pushed(
         &mut self,
@@ -98,11 +103,6 @@ impl<T: Copy> Log<T> {
         }
     }
 
-    /// Takes the tenants, queues and partitions of pushes that Kafka's consumers do not get: one an hour for each queue.
-    pub fn take_hidden_pushes(&mut self) -> Vec<HiddenPush> {
-        mem::take(&mut self.reports.hidden_pushes().untaken)
-    }
-
     /// Finds the partition that a part of a push goes to, and creates what is missing. It is only absent if the part
     /// demands a queue that is gone, or may not create it.
     pub(crate) fn resolve_part(&mut self, key: OpKey, tenant: TenantId, part: &PushPart) -> Resolution<PartitionSlot> {
@@ -116,6 +116,27 @@ impl<T: Copy> Log<T> {
             Resolution::Found(queue) => self.resolve_pushed(key, queue, &part.partition, true),
             Resolution::Pending => Resolution::Pending,
             Resolution::Absent => Resolution::Absent,
+        }
+    }
+
+    /// Finds a queue by name. If it does not exist, it is created with encryption.
+    pub(crate) fn resolve_or_create_encrypted(
+        &mut self,
+        key: OpKey,
+        tenant: TenantId,
+        name: &Arc<str>,
+    ) -> Resolution<QueueSlot> {
+        match self.resolve_queue(key, tenant, name, false) {
+            Resolution::Absent => {
+                self.create_queue(
+                    key,
+                    tenant,
+                    name,
+                    QueueOptions { encryption_enabled: true, ..QueueOptions::implicit() },
+                );
+                Resolution::Pending
+            }
+            found => found,
         }
     }
 }

@@ -12,7 +12,8 @@ use queen_model::{
 };
 
 use crate::{
-    Log,
+    core::Core,
+    ops::feature::Feature,
     rows::table::PartitionSlot,
     writes::{batch::AppendPlan, direct::Route},
 };
@@ -82,7 +83,7 @@ impl AppendPlan {
     }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Appends a marker that aborts a producer's open transaction, if nobody else will end that. The partition's
     /// producers must be read. Nothing waits for the marker: if the store skips it, the transaction may have been ended
     /// after all.

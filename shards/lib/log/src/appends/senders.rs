@@ -13,9 +13,9 @@ use queen_model::{
 };
 
 use crate::{
-    Log,
-    features::kafka_transactions::TransactionsJob,
+    core::Core,
     ops::{
+        feature::Feature,
         jobs::Job,
         operations::{OpKey, Wait},
     },
@@ -76,7 +76,7 @@ impl Admissions {
     }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Whether a partition that was not found is certainly gone, and needs no marker. If that is not known yet, the
     /// operation waits. The cache may have an older topic of that name, or lack a partition that another broker has
     /// made.
@@ -88,7 +88,7 @@ impl<T: Copy> Log<T> {
         }
         if self.ops.wait(key, Wait::Own(key)) {
             let load = Load::Queue { tenant, name: Arc::clone(&of.name) };
-            self.start(Job::KafkaTransactions(TransactionsJob::Topic(key, of.key.topic)), Work::Load(load));
+            self.start(Job::Topic(key, of.key.topic), Work::Load(load));
         }
         false
     }

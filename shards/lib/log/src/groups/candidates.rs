@@ -2,15 +2,15 @@
 
 use super::group::Availability;
 use crate::{
-    Log,
-    ops::waitlists::Awaited,
+    core::Core,
+    ops::{feature::Feature, waitlists::Awaited},
     rows::table::{GroupSlot, PartitionSlot, QueueSlot},
 };
 
 /// How long a group leaves a damaged segment alone.
 const DAMAGE_RETRY_US: i64 = 2_000_000;
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Updates a group's candidates for one partition, and wakes a pop if there are messages for it.
     pub(crate) fn evaluate(&mut self, group: GroupSlot, partition: PartitionSlot) {
         let now_us = self.now_us();

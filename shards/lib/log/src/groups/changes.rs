@@ -11,21 +11,25 @@ use queen_model::groups::ChangedGroup;
 
 use super::group::CursorState;
 use crate::{
-    Log,
+    core::Core,
     meter::tick,
-    ops::{kind::Kind, operations::Wait},
+    ops::{
+        feature::{Event, Feature},
+        kind::Kind,
+        operations::Wait,
+    },
     rows::table::GroupSlot,
 };
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Drops what is cached about a group that an operator has changed. Returns whether the change is news.
     pub(crate) fn group_changed(&mut self, changed: &ChangedGroup) -> bool {
         self.reports.add_changed(changed.queue);
         self.waitlists.first_pops().forget();
-        self.bounds.note_group_change(changed, None, self.jobs.last());
+        self.events.push_back(Event::GroupChanged(Box::new(changed.clone())));
         let queue = self.cache.queue_by_id(changed.queue);
         let has_target = queue.is_some_and(|queue| self.cache[queue].row.options.sla().is_some());
-        self.replays().note_change(changed, has_target);
+        self.reports.replays_mut().note_change(changed, has_target);
         let Some(queue) = queue else { return false };
         let Some(&key) = self.cache[queue].groups.get(&changed.group) else {
             // A read in flight may bring its registration from before.

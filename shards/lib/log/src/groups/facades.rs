@@ -19,11 +19,12 @@ use queen_model::{
 
 use super::members::{REFRESH_US, STALE_US};
 use crate::{
-    Log, StepResult,
+    core::Core,
     meter::HashMap,
     ops::{
+        feature::Feature,
         jobs::Job,
-        operations::{OpKey, Wait},
+        operations::{OpKey, StepResult, Wait},
     },
 };
 
@@ -62,7 +63,7 @@ impl Facades {
     }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Notes what the store has said of a group.
     pub(crate) fn facade_use_read(&mut self, group: &GroupId, used: FacadeUse) {
         let Some(known) = self.kafka_members.facades().0.get_mut(group) else { return };

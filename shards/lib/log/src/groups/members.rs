@@ -14,7 +14,14 @@ use queen_model::{
 };
 
 use super::facades::Facades;
-use crate::{Log, StepResult, meter::HashMap, ops::operations::OpKey};
+use crate::{
+    core::Core,
+    meter::HashMap,
+    ops::{
+        feature::Feature,
+        operations::{OpKey, StepResult},
+    },
+};
 
 /// The age at which the store is asked again, and at which operations wait for its answer.
 pub(crate) const REFRESH_US: u64 = 1_000_000;
@@ -45,7 +52,7 @@ struct MembersCheck {
     at_us: u64,
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     pub(crate) fn groups_max(&self) -> usize {
         self.room.partitions_max().clamp(GROUPS_MIN, GROUPS_MAX)
     }

@@ -9,9 +9,13 @@ use queen_model::{
     store::{Admin, Work},
 };
 
-use crate::{Log, ops::jobs::Job, rows::table::GroupSlot};
+use crate::{
+    core::Core,
+    ops::{feature::Feature, jobs::Job},
+    rows::table::GroupSlot,
+};
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Notes the groups of a pop, once for each.
     pub(crate) fn note_queue_mode(&mut self, groups: &[GroupSlot]) {
         let mut queues = Vec::new();

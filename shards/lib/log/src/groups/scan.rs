@@ -12,8 +12,9 @@ use queen_model::{
 
 use super::{group::CursorState, unread::Unread};
 use crate::{
-    Log,
+    core::Core,
     ops::{
+        feature::Feature,
         jobs::Job,
         kind::PopOp,
         operations::{OpKey, Wait},
@@ -54,7 +55,7 @@ impl Scan {
     }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Reads a group's next page if it has one, and its turn has come or `needs_more`. A pop waits for that in its first
     /// rounds. Returns whether it does.
     pub(crate) fn top_up(&mut self, key: OpKey, pop: &PopOp, group: GroupSlot, needs_more: bool) -> bool {

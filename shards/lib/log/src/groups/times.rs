@@ -1,13 +1,13 @@
 //! What the store's time does to groups: candidates become ready, and a clock that was set back shortens leases.
 
 use super::group::{CursorState, Group, Position};
-use crate::{Log, rows::table::GroupSlot};
+use crate::{core::Core, ops::feature::Feature, rows::table::GroupSlot};
 
 /// All leases are checked when the store's clock was set back by more than this. The normal drift between two clocks is
 /// smaller.
 const CLOCK_STEP_US: i64 = 1_000_000;
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Takes the store's time from the outcome that is being processed.
     pub(crate) fn read_clock(&mut self, store_us: i64) {
         self.clock.note_read_by(self.jobs.current());

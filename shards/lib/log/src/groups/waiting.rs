@@ -13,14 +13,14 @@ use crate::{
 
 impl Group {
     /// Wakes one pop that waits for a partition, which has messages for the group now.
-    pub(crate) fn wake_parked<T>(&mut self, partition: PartitionSlot, ops: &mut Operations<T>) {
+    pub(crate) fn wake_parked<F>(&mut self, partition: PartitionSlot, ops: &mut Operations<F>) {
         if let Some(key) = self.first_waiting(partition, ops) {
             ops.make_ready(key);
         }
     }
 
     /// Wakes another pop if candidates are left, because the pop that was woken for them is done.
-    pub(crate) fn wake_next<T>(&mut self, ops: &mut Operations<T>) {
+    pub(crate) fn wake_next<F>(&mut self, ops: &mut Operations<F>) {
         self.tidy();
         if let Some(&partition) = self.ready.front() {
             self.wake_parked(partition, ops);
@@ -30,14 +30,14 @@ impl Group {
     }
 
     /// Wakes one pop that waits for any partition.
-    pub(crate) fn wake_any<T>(&mut self, ops: &mut Operations<T>) {
+    pub(crate) fn wake_any<F>(&mut self, ops: &mut Operations<F>) {
         if let Some(key) = take_first(&mut self.parked, ops) {
             ops.make_ready(key);
         }
     }
 
     /// Removes and returns the first pop that waits for this partition, or else for any.
-    pub(crate) fn first_waiting<T>(&mut self, partition: PartitionSlot, ops: &mut Operations<T>) -> Option<OpKey> {
+    pub(crate) fn first_waiting<F>(&mut self, partition: PartitionSlot, ops: &mut Operations<F>) -> Option<OpKey> {
         let first = self.pinned.get_mut(&partition).and_then(|pinned| take_first(pinned, ops));
         if self.pinned.get(&partition).is_some_and(VecDeque::is_empty) {
             self.pinned.remove(&partition);
@@ -46,7 +46,7 @@ impl Group {
     }
 }
 
-fn take_first<T>(waiting: &mut VecDeque<OpKey>, ops: &mut Operations<T>) -> Option<OpKey> {
+fn take_first<F>(waiting: &mut VecDeque<OpKey>, ops: &mut Operations<F>) -> Option<OpKey> {
     while let Some(key) = waiting.pop_front() {
         let Some(op) = ops.get_mut(key) else { continue };
         if let Kind::Pop(pop) = &mut op.kind {

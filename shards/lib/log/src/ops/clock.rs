@@ -11,8 +11,6 @@
 
 use queen_model::store::JobId;
 
-use crate::Log;
-
 /// Without a reading for this long, the store is asked for its time explicitly: its clock may have been set.
 const READING_MAX_AGE_US: u64 = 10_000_000;
 
@@ -104,20 +102,6 @@ impl StoreClock {
     /// The monotonic time at which the store's time has certainly reached `store_us`.
     pub(crate) fn mono_of(&self, store_us: i64, mono_us: u64) -> u64 {
         mono_us + u64::try_from(store_us - self.now_us(mono_us)).unwrap_or(0)
-    }
-}
-
-impl<T: Copy> Log<T> {
-    /// Tells the log that the store's clock was set back by at most this much. It may be set forward again before any
-    /// outcome shows that, and what other brokers have written meanwhile would look old.
-    pub fn store_clock_was_set_back(&mut self, back_us: i64) {
-        self.refresh.rewind(back_us);
-    }
-
-    /// The store's time in microseconds since 1970, as far as it is known.
-    #[must_use]
-    pub fn store_time_us(&self, mono_us: u64) -> Option<i64> {
-        self.clock.is_known().then(|| self.clock.now_us(mono_us))
     }
 }
 

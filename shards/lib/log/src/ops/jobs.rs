@@ -8,17 +8,11 @@ use queen_coop as coop;
 use queen_model::{
     id::{PartitionId, QueueId},
     kafka::{epochs::SuspectedLoss, groups::GroupId},
-    key::KeyName,
     store::{Admin, Create, JobId, Load, Work},
 };
 
 use super::operations::{OpKey, Wait};
 use crate::{
-    features::{
-        kafka_transactions::TransactionsJob,
-        retention::RetentionJob,
-        transactions::{bundles::BundlePlan, key_reads::KeyReads},
-    },
     meter::{HashMap, HashSet},
     reads::bucket_outage::BucketOutage,
     rows::shrink,
@@ -42,18 +36,16 @@ pub(crate) enum Job {
     Load(Load),
     /// Reads a page for a group of a queue.
     Candidates(QueueId, Arc<str>),
-    /// Reads a page of a queue's pending messages.
-    Count(QueueId),
+
     Convert(PartitionId, Wait),
     Create(Vec<(Wait, Create)>),
     Commit(Box<Plan>),
-    Bundles(Vec<BundlePlan>),
-    /// Reads keys for several operations.
-    Keys(Vec<(OpKey, Vec<KeyName>)>),
+
     /// Reads something for one operation.
     Own(OpKey, Load),
-    Admin(OpKey),
-    ReadTimers(OpKey),
+    Extend(OpKey),
+    /// Reads a queue, to tell an operation with markers whether this topic is deleted.
+    Topic(OpKey, QueueId),
     Epochs(QueueId, Vec<SuspectedLoss>),
     /// A group adopts its keys, which a facade has last written at this time.
     Adoption(GroupId, i64),
@@ -61,10 +53,7 @@ pub(crate) enum Job {
     Horizon,
     Clock,
     Refresh,
-    /// Looks for timers that are due.
-    Timers,
-    Retention(RetentionJob),
-    KafkaTransactions(TransactionsJob),
+    Feature,
 }
 
 /// A job in flight.
@@ -139,7 +128,7 @@ pub(crate) struct Jobs {
     /// Those of wide requests, which are created in steps, and the job of the last step.
     wide_creates: VecDeque<(Wait, Create)>,
     create_step: JobId,
-    key_reads: KeyReads,
+
     bucket_outage: BucketOutage,
 }
 
@@ -229,11 +218,6 @@ impl Jobs {
         self.current_started_us
     }
 
-    /// The reads of keys that operations share.
-    pub(crate) fn key_reads_mut(&mut self) -> &mut KeyReads {
-        &mut self.key_reads
-    }
-
     /// The loads that have failed because their bucket is away.
     pub(crate) fn bucket_outage(&self) -> &BucketOutage {
         &self.bucket_outage
@@ -285,10 +269,6 @@ impl Jobs {
     /// Whether a later step creates the row that this waits for.
     pub(crate) fn will_create(&self, wait: &Wait) -> bool {
         self.running.contains_key(&self.create_step) && self.wide_creates.iter().any(|(of, _)| of == wait)
-    }
-
-    pub(crate) fn key_reads(&self) -> &KeyReads {
-        &self.key_reads
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Job> {

@@ -4,22 +4,19 @@ use std::sync::Arc;
 
 use queen_ids::TenantId;
 use queen_model::{
-    bound::Arrival,
     id::{LeaseId, PartitionId, QueueId, Uuid},
     kafka::request::{ConsumeRequest, TopicPartition},
     leases::LeaseKey,
     request::{AckRequest, Acked, Conflation, ExtendRequest, FetchRequest, Fetched, PopRequest, PushRequest, Pushed},
-    retention::{RecordDeletion, StartChange},
-    store::{Admin, CursorName},
-    timer::TimerLoad,
+    store::CursorName,
 };
 
-use super::waitlists::Awaited;
+use super::{
+    feature::{CursorUse, Feature},
+    waitlists::Awaited,
+};
 use crate::{
     appends::{produce::ProduceOp, pushed_batches::Verdicts},
-    features::{
-        admin::groups::ChangeOp, kafka_transactions::Task, share::ShareOp, transactions::transaction::TransactionOp,
-    },
     pops::{
         ack_retries::Retries, ack_search::AckSearch, discovery::Discovery, progress::FirstRead, renewal::RenewOp,
         shared::extend::SpanExtension,
@@ -30,35 +27,38 @@ use crate::{
 
 /// The kind of an operation, with its state.
 #[derive(Debug)]
-pub(crate) enum Kind {
+pub(crate) enum Kind<F> {
     Push(PushOp),
     Pop(Box<PopOp>),
     Ack(AckOp),
-    Transaction(Box<TransactionOp>),
+
     Requeue(RequeueOp),
     Renew(RenewOp),
     Fetch(FetchOp),
     Produce(ProduceOp),
-    Room(TenantId, Arrival),
+
     Consume(ConsumeRequest),
-    Share(Box<ShareOp>),
-    Queue(TenantId, Arc<str>),
-    QueueOfPartition(TenantId, PartitionId),
+
     Topic(TopicOp),
     CreateTopic(CreateTopicOp),
     CreatePartitions(TenantId, Vec<TopicPartition>),
-    KafkaTransaction(Box<Task>),
-    /// The job is in flight.
-    Admin(Admin),
+
     /// With the cursors that have the lease, if they had to be read for the client's rights.
     Extend(ExtendRequest, Option<Vec<CursorName>>),
     ExtendSpans(Box<SpanExtension>),
-    /// The partitions that no step has had yet, and the results of the others.
-    DeleteRecords(RecordDeletion, Vec<StartChange>),
-    Timers(Box<TimerLoad>),
-    ChangeGroup(Box<ChangeOp>),
+    Feature(F),
     /// Its step has taken the state out.
     Stepping,
+}
+
+impl<F: Feature> Kind<F> {
+    pub(crate) fn cursor_use(&self) -> CursorUse {
+        match self {
+            Self::Pop(_) => CursorUse::Claims,
+            Self::Feature(op) => op.cursor_use(),
+            _ => CursorUse::None,
+        }
+    }
 }
 
 /// The state of a push.

@@ -2,6 +2,7 @@
 
 pub(crate) mod clock;
 pub(crate) mod deadlines;
+pub(crate) mod feature;
 pub(crate) mod jobs;
 pub(crate) mod kind;
 pub(crate) mod operations;

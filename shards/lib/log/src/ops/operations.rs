@@ -9,7 +9,7 @@ use queen_model::{
     id::{PartitionId, QueueId, Uuid},
     kafka::{groups::GroupId, transactions::TransactionalId},
     key::KeyName,
-    request::Answer,
+    request::{Answer, Failure},
     segment::Format,
     store::{JobId, Load},
     stream::StateOwner,
@@ -20,7 +20,6 @@ use queen_model::{
 use super::kind::Kind;
 use crate::{
     appends::ids::{Originals, Probe},
-    features::kafka_transactions::Task,
     meter::{HashMap, HashSet},
     reads::paced_loads::PacedLoads,
     rows::table::{GroupSlot, PartitionSlot, Table},
@@ -36,11 +35,11 @@ pub struct OpKey {
 
 /// A request in progress.
 #[derive(Debug)]
-pub(crate) struct Op<T> {
+pub(crate) struct Op<F> {
     serial: u64,
     /// Whom to answer. `None` if it is the log's own.
-    token: Option<T>,
-    pub(crate) kind: Kind,
+    token: Option<usize>,
+    pub(crate) kind: Kind<F>,
     pub(crate) class: Class,
     /// Number of things that it still waits for.
     waits: u32,
@@ -113,6 +112,23 @@ pub(crate) enum Lock {
     State(StateOwner),
 }
 
+/// The result of a step.
+#[expect(clippy::large_enum_variant, reason = "it lives on the stack, between a step and its caller")]
+pub(crate) enum StepResult {
+    /// The operation waits, is parked, or is in a batch.
+    Pending,
+    /// The operation only needs room in the next batch.
+    Stalled,
+    /// The operation is finished.
+    Answer(Answer),
+}
+
+impl From<Failure> for StepResult {
+    fn from(failure: Failure) -> Self {
+        Self::Answer(Answer::Failed(failure))
+    }
+}
+
 impl OpKey {
     /// Operations that came later have higher numbers.
     pub(crate) fn serial(self) -> u64 {
@@ -120,7 +136,7 @@ impl OpKey {
     }
 }
 
-impl<T> Op<T> {
+impl<F> Op<F> {
     /// Number of things that it still waits for.
     pub(crate) fn waits(&self) -> u32 {
         self.waits
@@ -128,8 +144,8 @@ impl<T> Op<T> {
 }
 
 /// The operations in progress. The lists may have keys of operations that have ended; those are skipped.
-pub(crate) struct Operations<T> {
-    ops: Table<usize, Op<T>>,
+pub(crate) struct Operations<F> {
+    ops: Table<usize, Op<F>>,
     /// How many of them have no client.
     own: usize,
     last_serial: u64,
@@ -138,10 +154,12 @@ pub(crate) struct Operations<T> {
     /// Operations that only need room in the next batch.
     stalled: Vec<OpKey>,
     waits: HashMap<Wait, Vec<OpKey>>,
-    answers: Vec<(T, Answer)>,
+    answers: Vec<(usize, Answer)>,
+    /// Those that have ended, until they are cleaned up after.
+    ended: VecDeque<(OpKey, Kind<F>)>,
 }
 
-impl<T> Operations<T> {
+impl<F> Operations<F> {
     pub(crate) fn new() -> Self {
         Self {
             ops: Table::default(),
@@ -151,11 +169,12 @@ impl<T> Operations<T> {
             stalled: Vec::new(),
             waits: HashMap::default(),
             answers: Vec::new(),
+            ended: VecDeque::new(),
         }
     }
 
     /// Adds an operation. It is not queued yet.
-    pub(crate) fn insert(&mut self, token: Option<T>, kind: Kind, due_us: u64, last_job_before: JobId) -> OpKey {
+    pub(crate) fn insert(&mut self, token: Option<usize>, kind: Kind<F>, due_us: u64, last_job_before: JobId) -> OpKey {
         self.own += usize::from(token.is_none());
         self.last_serial += 1;
         let serial = self.last_serial;
@@ -184,15 +203,24 @@ impl<T> Operations<T> {
         OpKey { slot, serial }
     }
 
-    /// Answers an operation and removes it. Returns its kind and its deadline, unless it had ended already.
-    pub(crate) fn answer(&mut self, key: OpKey, answer: Answer) -> Option<(Kind, u64)> {
+    /// Answers an operation and removes it. Returns its deadline, unless it had ended already.
+    pub(crate) fn answer(&mut self, key: OpKey, answer: Answer) -> Option<u64> {
         self.get(key)?;
         let op = self.ops.remove(key.slot);
         match op.token {
             Some(token) => self.answers.push((token, answer)),
             None => self.own -= 1,
         }
-        Some((op.kind, op.due_us))
+        self.ended.push_back((key, op.kind));
+        Some(op.due_us)
+    }
+
+    pub(crate) fn shrink_ended(&mut self, capacity: usize) {
+        self.ended.shrink_to(capacity);
+    }
+
+    pub(crate) fn take_ended(&mut self) -> Option<(OpKey, Kind<F>)> {
+        self.ended.pop_front()
     }
 
     /// Answers an operation, which goes on as one of the log's own.
@@ -203,7 +231,7 @@ impl<T> Operations<T> {
         }
     }
 
-    pub(crate) fn take_answers(&mut self) -> Vec<(T, Answer)> {
+    pub(crate) fn take_answers(&mut self) -> Vec<(usize, Answer)> {
         mem::take(&mut self.answers)
     }
 
@@ -217,25 +245,25 @@ impl<T> Operations<T> {
         self.own
     }
 
-    /// What an operation for Kafka's transactions has left to do, unless it has ended.
-    pub(crate) fn task(&mut self, key: OpKey) -> Option<&mut Task> {
-        if let Kind::KafkaTransaction(task) = &mut self.get_mut(key)?.kind { Some(task) } else { None }
+    /// The state of a feature's operation, unless it has ended or its step is running.
+    pub(crate) fn feature(&mut self, key: OpKey) -> Option<&mut F> {
+        if let Kind::Feature(op) = &mut self.get_mut(key)?.kind { Some(op) } else { None }
     }
 
     /// An operation, unless it has ended.
-    pub(crate) fn get(&self, key: OpKey) -> Option<&Op<T>> {
+    pub(crate) fn get(&self, key: OpKey) -> Option<&Op<F>> {
         self.ops.get(key.slot).filter(|op| op.serial == key.serial)
     }
 
-    pub(crate) fn get_mut(&mut self, key: OpKey) -> Option<&mut Op<T>> {
+    pub(crate) fn get_mut(&mut self, key: OpKey) -> Option<&mut Op<F>> {
         self.ops.get_mut(key.slot).filter(|op| op.serial == key.serial)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (OpKey, &Op<T>)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (OpKey, &Op<F>)> {
         self.ops.iter().map(|(slot, op)| (OpKey { slot, serial: op.serial }, op))
     }
 
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Op<T>> {
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Op<F>> {
         self.ops.iter_mut().map(|(_, op)| op)
     }
 
@@ -299,7 +327,7 @@ impl<T> Operations<T> {
     }
 
     /// Sorts them by the rank of their kind.
-    pub(crate) fn sort_waiters(&mut self, wait: &Wait, rank: impl Fn(&Kind) -> u8) {
+    pub(crate) fn sort_waiters(&mut self, wait: &Wait, rank: impl Fn(&Kind<F>) -> u8) {
         if let Some(waiters) = self.waits.get_mut(wait) {
             waiters.sort_by_cached_key(|key| (self.ops.get(key.slot).map(|op| rank(&op.kind)), key.serial));
         }
@@ -342,29 +370,30 @@ impl<T> Operations<T> {
 }
 
 /// For operations that have not ended, such as the one whose step is running.
-impl<T> std::ops::Index<OpKey> for Operations<T> {
-    type Output = Op<T>;
+impl<F> std::ops::Index<OpKey> for Operations<F> {
+    type Output = Op<F>;
 
     #[track_caller]
-    fn index(&self, key: OpKey) -> &Op<T> {
+    fn index(&self, key: OpKey) -> &Op<F> {
         debug_assert!(self.get(key).is_some(), "the operation has ended");
         &self.ops[key.slot]
     }
 }
 
-impl<T> std::ops::IndexMut<OpKey> for Operations<T> {
+impl<F> std::ops::IndexMut<OpKey> for Operations<F> {
     #[track_caller]
-    fn index_mut(&mut self, key: OpKey) -> &mut Op<T> {
+    fn index_mut(&mut self, key: OpKey) -> &mut Op<F> {
         debug_assert!(self.get(key).is_some(), "the operation has ended");
         &mut self.ops[key.slot]
     }
 }
 
 #[cfg(feature = "invariants")]
-impl<T> Operations<T> {
+impl<F> Operations<F> {
     /// Checks that each wait will end, and that operations agree with the lists that they are in.
     pub(crate) fn check(&self, suspended: impl Iterator<Item = OpKey>, will_end: impl Fn(&Wait) -> bool) {
         assert_eq!(self.own, self.ops.iter().filter(|(_, op)| op.token.is_none()).count(), "the log's own operations");
+        assert!(self.ended.is_empty(), "a turn cleans up after all that have ended");
         // By slot: in how many lists of waiters an operation is, and how often in the queue.
         let mut listed = vec![(0, 0); self.ops.slots()];
         let is_live = |key: &OpKey| self.get(*key).is_some();

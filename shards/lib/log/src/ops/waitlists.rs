@@ -70,7 +70,7 @@ impl Waitlists {
     }
 
     /// Wakes those that wait for a queue or a partition, because one was created.
-    pub(crate) fn wake_awaiting_creation<T>(&mut self, ops: &mut Operations<T>) {
+    pub(crate) fn wake_awaiting_creation<F>(&mut self, ops: &mut Operations<F>) {
         mem::take(&mut self.for_creation).into_iter().for_each(|key| ops.make_ready(key));
     }
 
@@ -123,7 +123,7 @@ impl Waitlists {
     }
 
     /// Wakes the fetches that wait for something, which has happened.
-    pub(crate) fn wake_fetches<T>(&mut self, awaited: Awaited, ops: &mut Operations<T>) {
+    pub(crate) fn wake_fetches<F>(&mut self, awaited: Awaited, ops: &mut Operations<F>) {
         for key in self.take_fetches(awaited) {
             if ops.get(key).is_some_and(|op| op.parked) {
                 ops.make_ready(key);

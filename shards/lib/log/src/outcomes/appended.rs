@@ -12,10 +12,11 @@ use queen_model::{
 };
 
 use crate::{
-    Log,
     appends::produce::BatchState,
+    core::Core,
     meter::tick,
     ops::{
+        feature::{Event, Feature},
         kind::{Kind, PartState},
         operations::{OpKey, Wait},
     },
@@ -23,7 +24,7 @@ use crate::{
     writes::batch::{AppendPlan, MessagePlan, PartPlan},
 };
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     pub(crate) fn appended(&mut self, job: JobId, append: AppendPlan, stamp_us: i64) {
         let key = append.partition;
         let next = append.next();
@@ -38,16 +39,16 @@ impl<T: Copy> Log<T> {
             partition.mark = Some(append.mark);
             partition.known_by = self.jobs.last();
             self.visibility_appended(key, append.visibility(), &append.transactions.aborted);
-            self.note_append(key, append.base);
+            self.events.push_back(Event::log_end(&self.cache[key], append.base));
         }
         let partition = &mut self.cache[key];
         // If the store's clock had been set back, the timestamp is earlier than planned.
         let earlier_us = (append.planned_us - stamp_us).max(0);
         partition.ahead_us = partition.ahead_us.max(append.ahead_us + earlier_us);
         let (number, log_start) = (partition.number, partition.log_start);
-        self.retention.appended(&self.cache.queue_of(key).row, append.id, append.bytes.len(), self.mono_us);
-        self.reports.add_changed(self.cache.queue_of(key).row.id);
-        self.bounds.note_appended(self.cache.queue_of(key).row.id, number, append.len());
+        let (queue, messages, bytes) = (self.cache.queue_of(key).row.id, append.len(), append.bytes.len());
+        self.reports.add_changed(queue);
+        self.events.push_back(Event::Appended { queue, partition: append.id, number, messages, bytes });
         self.counters.appends += 1;
         self.counters.messages_in += append.messages();
         let size = queen_sla::Size { bytes: append.bytes.len() as u64, messages: append.messages() };
@@ -99,7 +100,7 @@ impl<T: Copy> Log<T> {
         let Some(op) = self.ops.get_mut(key) else { return };
         let push = match &mut op.kind {
             Kind::Push(push) => push,
-            Kind::Transaction(tx) => return tx.part_done(part, result),
+            Kind::Feature(op) => return op.part_stored(part, result),
             Kind::Produce(produce) => {
                 let (Pushed::Queued { offset: base, .. } | Pushed::Duplicate { offset: base, .. }) = result.messages[0];
                 produce.parts[part] = BatchState::Done(Ok(BatchOffsets { base, log_start, is_duplicate: false }));

@@ -9,9 +9,10 @@ use queen_model::{
 };
 
 use crate::{
-    Log,
+    core::Core,
     groups::group::{CursorState, Position},
     ops::{
+        feature::{Event, Feature},
         kind::{AckState, Kind},
         operations::{OpKey, Wait},
     },
@@ -22,7 +23,7 @@ use crate::{
     },
 };
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     pub(crate) fn committed(&mut self, job: JobId, mut plan: Plan, committed: Committed) {
         self.read_clock(committed.now_us);
         let (route, started_us) = (self.commits.ended(job), self.jobs.current_started_us());
@@ -65,12 +66,22 @@ impl<T: Copy> Log<T> {
         self.wake_direct_writers();
     }
 
+    /// Has the writes of all batches that are not in commit yet planned again.
+    pub(crate) fn give_back_unsent(&mut self) {
+        let plain = self.commits.take_unsent();
+        self.give_back(plain, None);
+        while let Some(direct) = self.commits.direct_mut().take_unsent() {
+            self.give_back(direct, None);
+        }
+        self.wake_direct_writers();
+    }
+
     /// Gives the writes of a batch back to their requests. Without a failure, they are planned again.
     pub(crate) fn give_back(&mut self, plan: Plan, failure: Option<&StoreFailure>) {
         let ops: Vec<_> = plan.appends.iter().flat_map(|append| &append.parts).map(|part| part.op).collect();
         let has_messages = plan.appends.iter().any(|append| append.messages() > 0);
         for append in plan.appends {
-            self.outdate_count(append.partition);
+            self.note_more_pending(append.partition);
             // Writes of other brokers were ignored during the append, so the partition's row may be out of date.
             self.append_failed(append);
         }
@@ -159,7 +170,7 @@ impl<T: Copy> Log<T> {
             }
             WritePurpose::Ack { op, group, results } => self.acks_written(op, group, results, now_us.is_some()),
             WritePurpose::Start { op, skipped } if now_us.is_some() => {
-                self.outdate_count(plan.partition);
+                self.note_more_pending(plan.partition);
                 self.report_skipped(plan.group, skipped);
                 if let Some(Kind::Pop(pop)) = self.ops.get_mut(op).map(|op| &mut op.kind) {
                     pop.skipped += skipped;
@@ -194,11 +205,8 @@ impl<T: Copy> Log<T> {
     pub(crate) fn cursor_freed(&mut self, group: GroupSlot, partition: PartitionSlot) {
         self.groups[group].cursor(partition).busy = false;
         self.moving.end((group, partition));
-        self.bounds.note_cursor_write(
-            self.cache.queue_of(partition).row.id,
-            self.cache[partition].number,
-            self.mono_us,
-        );
+        let (queue, number) = (self.cache.queue_of(partition).row.id, self.cache[partition].number);
+        self.events.push_back(Event::CursorWritten(queue, number));
         self.note_cursor_write(group, partition);
         self.ops.wake(&Wait::Cursor(group, partition));
         self.evaluate(group, partition);
@@ -267,5 +275,10 @@ impl<T: Copy> Log<T> {
         }
         self.cache[partition].popped_until = self.cache[partition].popped_until.max(to);
         run
+    }
+
+    fn note_more_pending(&mut self, partition: PartitionSlot) {
+        let (queue, number) = (self.cache.queue_of(partition).row.id, self.cache[partition].number);
+        self.events.push_back(Event::MorePending(queue, Some(number)));
     }
 }

@@ -5,18 +5,21 @@
 
 use std::mem;
 
-use queen_model::request::{Answer, Failure};
+use queen_model::{
+    request::{Answer, Failure},
+    store::StoreFailure,
+};
 
 use crate::{
-    Log,
-    ops::{kind::Kind, operations::OpKey},
+    core::Core,
+    ops::{feature::Feature, kind::Kind, operations::OpKey},
     pops::progress::FirstRead,
 };
 
 /// How long after the end of its wait a pop may still be read. The published clients give it 5 seconds.
 const POP_OVERTIME_US: u64 = 4_000_000;
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     pub(crate) fn pass_deadlines(&mut self) {
         while let Some(key) = self.deadlines.pop_deadline(self.mono_us) {
             if !self.extend_for_first_read(key) {
@@ -72,7 +75,7 @@ impl<T: Copy> Log<T> {
         let answer = match &mut op.kind {
             Kind::Ack(_) => return self.ack_timed_out(key),
             Kind::Produce(produce) => produce.answer(),
-            Kind::Share(share) => share.cut_short("no answer in time".into()),
+            Kind::Feature(op) => op.failed(&StoreFailure::Unavailable("no answer in time".into())),
             Kind::Pop(pop) if pop.request.wait_ms > 0 => Answer::Popped(pop.empty()),
             Kind::Fetch(fetch) if fetch.request.max_wait_ms > 0 && !fetch.last.is_empty() => {
                 Answer::Fetched(mem::take(&mut fetch.last))
@@ -82,8 +85,8 @@ impl<T: Copy> Log<T> {
         self.finish(key, answer);
     }
 
-    /// Has a deletion take its next step. Each step has a timeout of its own.
-    pub(crate) fn go_on_deleting(&mut self, key: OpKey) {
+    /// Has an operation take its next step, with a timeout of its own.
+    pub(crate) fn continue_with_new_timeout(&mut self, key: OpKey) {
         let Some(op) = self.ops.get_mut(key) else { return };
         self.deadlines.clear(op.due_us, key);
         op.due_us = self.mono_us + self.config.timeout_us;

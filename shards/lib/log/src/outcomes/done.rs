@@ -9,8 +9,9 @@ use queen_model::{
 };
 
 use crate::{
-    Log,
+    core::Core,
     ops::{
+        feature::{CursorUse, Event, Feature},
         jobs::Job,
         kind::Kind,
         operations::{OpKey, Wait},
@@ -18,15 +19,9 @@ use crate::{
     pops::progress::FirstRead,
 };
 
-impl<T: Copy> Log<T> {
-    /// Processes the outcome of a piece of work.
-    ///
-    /// # Panics
-    /// If there is no such job, or its outcome is of another kind.
-    pub fn done(&mut self, job: JobId, outcome: Result<Done, StoreFailure>, mono_us: u64) {
-        self.mono_us = mono_us;
-        let number = job;
-        let job = self.jobs.end(number);
+impl<F: Feature> Core<F> {
+    /// Processes the outcome of a job of the core's own.
+    pub(crate) fn done(&mut self, number: JobId, job: Job, outcome: Result<Done, StoreFailure>) {
         if let Job::Load(load) = &job {
             self.topics.load_ended(load);
         }
@@ -43,8 +38,7 @@ impl<T: Copy> Log<T> {
                 self.page_read(queue, &group, &rows)
             }
             (Job::Candidates(queue, group), Err(failure)) => self.page_failed(queue, &group, &failure),
-            (Job::Count(queue), Ok(Done::Loaded(Loaded::Pending(page)))) => self.pending_read(queue, page),
-            (Job::Count(queue), Err(failure)) => self.count_failed(queue, &failure),
+
             (Job::Convert(partition, wait), Ok(Done::Converted(segments))) => {
                 self.converted(partition, &wait, segments)
             }
@@ -57,7 +51,7 @@ impl<T: Copy> Log<T> {
             (Job::Create(creates), Err(StoreFailure::Refused(_))) if creates.len() > 1 => {
                 // The store may refuse only one of them, and the others must not fail with it.
                 for create in creates {
-                    self.jobs.start_create(vec![create], mono_us);
+                    self.jobs.start_create(vec![create], self.mono_us);
                 }
             }
             (Job::Create(creates), Err(failure)) => {
@@ -67,19 +61,14 @@ impl<T: Copy> Log<T> {
             }
             (Job::Commit(plan), Ok(Done::Committed(committed))) => self.committed(number, *plan, committed),
             (Job::Commit(plan), Err(failure)) => self.not_committed(number, *plan, &failure),
-            (Job::Bundles(plans), Ok(Done::Bundled(bundled))) => self.bundles_done(number, plans, Ok(bundled)),
-            (Job::Bundles(plans), Err(failure)) => self.bundles_done(number, plans, Err(failure)),
-            (Job::Keys(reads), Ok(Done::Loaded(loaded))) => self.keys_read(reads, Ok(loaded)),
-            (Job::Keys(reads), Err(failure)) => self.keys_read(reads, Err(failure)),
-            (Job::Own(op, load), Ok(Done::Loaded(loaded))) => self.own_read(op, &load, Ok(loaded)),
-            (Job::Own(op, load), Err(failure)) => self.own_read(op, &load, Err(failure)),
-            (Job::Admin(op), Ok(Done::Admin(done))) => self.admin_done(op, done),
-            (Job::Admin(op) | Job::ReadTimers(op), Err(failure)) => self.fail(op, &failure),
-            (Job::ReadTimers(op), Ok(Done::Loaded(Loaded::Timers(found)))) => {
-                self.finish(op, Answer::Timers(found.into()))
+
+            (Job::Own(op, load), Ok(Done::Loaded(loaded))) => self.own_read(op, load, loaded),
+            (Job::Topic(op, topic), Ok(Done::Loaded(Loaded::Queue(found)))) => self.topic_checked(op, topic, found),
+            (Job::Own(op, _) | Job::Topic(op, _), Err(failure)) => self.fail_all(&Wait::Own(op), &failure),
+            (Job::Extend(op), Ok(Done::Admin(AdminOutcome::Extended { now_us, cursors }))) => {
+                self.runs_extended(op, now_us, cursors)
             }
-            (Job::Timers, Ok(Done::Loaded(Loaded::Timers(found)))) => self.timers_read(found),
-            (Job::Timers, Err(_)) => self.timers_not_read(),
+            (Job::Extend(op), Err(failure)) => self.fail(op, &failure),
             (Job::Epochs(queue, _), Ok(Done::Admin(AdminOutcome::EpochsBegun(rows)))) => {
                 self.epochs_begun(queue, &rows)
             }
@@ -99,21 +88,8 @@ impl<T: Copy> Log<T> {
             (Job::Horizon | Job::Clock, Err(failure)) => self.clock_request_failed(&failure),
             (Job::Refresh, Ok(Done::Loaded(loaded))) => self.refresh_done(loaded),
             (Job::Refresh, Err(_)) => self.refresh_failed(),
-            (Job::Retention(job), outcome) => self.retention_done(job, outcome),
-            (Job::KafkaTransactions(job), outcome) => self.transactions_job_done(job, outcome),
+            (Job::Feature, _) => unreachable!("its feature gets the outcome"),
             (_, Ok(done)) => panic!("unexpected outcome from the store: {done:?}"),
-        }
-    }
-
-    /// Tells the log that the store is available again. It then retries the pops that wait for that, acks and timers.
-    pub fn store_is_back(&mut self, mono_us: u64) {
-        self.mono_us = mono_us;
-        self.timers.look_by(mono_us);
-        self.retry_late_acks();
-        // A change of a queue that has failed may have been stored all the same.
-        self.listings.forget_all();
-        for key in self.waitlists.take_awaiting_store() {
-            self.ops.make_ready(key);
         }
     }
 
@@ -124,11 +100,7 @@ impl<T: Copy> Log<T> {
         if self.clock.is_known() {
             return;
         }
-        if self.retention.is_round_due(self.mono_us) {
-            self.end_retention_round();
-        }
-        self.kafka_transactions.clock_failed(self.mono_us);
-        self.timers.clock_failed(self.mono_us);
+        self.events.push_back(Event::ClockFailed);
         while let Some(key) = self.ops.pop_ready() {
             self.fail(key, failure);
         }
@@ -158,8 +130,7 @@ impl<T: Copy> Log<T> {
                 }
                 Answer::Popped(pop.empty())
             }
-            (Kind::Transaction(tx), StoreFailure::Refused(reason)) => tx.refused(reason),
-            (Kind::Share(share), _) => share.cut_short(failure.clone().into_reason()),
+            (Kind::Feature(op), _) => op.failed(failure),
             (Kind::Ack(_), _) => return self.ack_failed(key, failure),
             (Kind::Produce(produce), StoreFailure::InDoubt(_)) => produce.answer_in_doubt(),
             (Kind::Produce(produce), _) => produce.answer(),
@@ -177,8 +148,11 @@ impl<T: Copy> Log<T> {
             return self.fail_all(&wait, &failure);
         }
         for key in self.ops.waiters(&wait).to_vec() {
-            let kind = self.ops.get(key).map(|op| &op.kind);
-            if !matches!(kind, Some(Kind::Pop(_) | Kind::Fetch(_) | Kind::Consume(_) | Kind::Share(_))) {
+            let goes_on = self.ops.get(key).is_some_and(|op| match &op.kind {
+                Kind::Feature(op) => matches!(op.cursor_use(), CursorUse::Settles | CursorUse::Claims),
+                kind => matches!(kind, Kind::Pop(_) | Kind::Fetch(_) | Kind::Consume(_)),
+            });
+            if !goes_on {
                 self.fail(key, &failure);
             }
         }
@@ -192,27 +166,20 @@ impl<T: Copy> Log<T> {
         }
     }
 
-    pub(crate) fn own_read(&mut self, key: OpKey, load: &Load, outcome: Result<Loaded, StoreFailure>) {
-        match outcome {
-            Ok(loaded) => {
-                if let Loaded::Cursors(rows) = &loaded {
-                    for (_, row) in rows {
-                        self.cursor_read(row.partition, &row.group, Some(row));
-                    }
-                    let names = rows.iter().map(|(_, row)| (row.partition, Arc::clone(&row.group)));
-                    match (self.ops.get_mut(key).map(|op| &mut op.kind), load) {
-                        (Some(Kind::Extend(_, read)), _) => *read = Some(names.collect()),
-                        // A batch that the broker has chosen has fewer partitions than one load returns.
-                        (Some(Kind::Renew(_)), Load::Lease { lease, .. }) => self.leases.add(*lease, None, names),
-                        _ => {}
-                    }
-                }
-                if let Some(tx) = self.transaction(key) {
-                    tx.loaded(load, loaded);
-                }
-                self.ops.wake(&Wait::Own(key));
+    fn own_read(&mut self, key: OpKey, load: Load, loaded: Loaded) {
+        if let Loaded::Cursors(rows) = &loaded {
+            for (_, row) in rows {
+                self.cursor_read(row.partition, &row.group, Some(row));
             }
-            Err(failure) => self.fail_all(&Wait::Own(key), &failure),
+            let names = rows.iter().map(|(_, row)| (row.partition, Arc::clone(&row.group)));
+            match (self.ops.get_mut(key).map(|op| &mut op.kind), &load) {
+                (Some(Kind::Extend(_, read)), _) => *read = Some(names.collect()),
+                // A batch that the broker has chosen has fewer partitions than one load returns.
+                (Some(Kind::Renew(_)), Load::Lease { lease, .. }) => self.leases.add(*lease, None, names),
+                _ => {}
+            }
         }
+        self.events.push_back(Event::OwnRead(key, Box::new((load, loaded))));
+        self.ops.wake(&Wait::Own(key));
     }
 }

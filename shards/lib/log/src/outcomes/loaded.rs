@@ -12,10 +12,12 @@ use queen_model::{
 };
 
 use crate::{
-    Log, News,
+    News,
     appends::{produce::ProduceOp, senders::Sender},
+    core::Core,
     groups::group::CursorState,
     ops::{
+        feature::{Event, Feature},
         kind::Kind,
         operations::{OpKey, Wait},
         waitlists::Awaited,
@@ -27,7 +29,7 @@ use crate::{
     },
 };
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     pub(crate) fn loaded(&mut self, load: &Load, loaded: Loaded) {
         let waiters = self.ops.waiters(&Wait::Load(load.clone())).to_vec();
         let has_caught_up = matches!(&loaded, Loaded::CaughtUp(found) if found.rows.is_some());
@@ -90,7 +92,7 @@ impl<T: Copy> Log<T> {
             (Load::OffsetAt { partition, .. }, Loaded::Offset(offset)) => {
                 for key in waiters {
                     self.start_found(*key, *partition, offset);
-                    self.share_start_found(*key, *partition, offset);
+                    self.events.push_back(Event::StartFound(*key, *partition, offset));
                 }
             }
             (&Load::Tails { partition, below }, Loaded::Tails(tails)) => self.tails_read(partition, below, &tails),
@@ -188,7 +190,7 @@ impl<T: Copy> Log<T> {
             self.waitlists.wake_fetches(Awaited::NewPartition(queue), &mut self.ops);
         }
         self.confirm_for_kafka(key);
-        self.note_stable_offset(key);
+        self.events.push_back(Event::log_end(&self.cache[key], 0));
         self.recount_partition(key);
         self.update_groups(key, before.is_some_and(|before| before < self.cache[key].next));
         key
@@ -253,7 +255,7 @@ impl<T: Copy> Log<T> {
             }
             (Wait::CreateGroup(queue, name), Created::Group { row, is_new }) => {
                 self.reports.add_changed(*queue);
-                self.bounds.outdate(*queue, None, self.jobs.last());
+                self.events.push_back(Event::MorePending(*queue, None));
                 if let Some(queue) = self.cache.queue_by_id(*queue) {
                     self.put_registration(queue, name, Some(row));
                 }

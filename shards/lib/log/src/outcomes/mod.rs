@@ -4,6 +4,7 @@ mod appended;
 mod committed;
 mod deadlines;
 mod done;
+mod ended;
 mod loaded;
 mod pages;
 mod segments;

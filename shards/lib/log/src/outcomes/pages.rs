@@ -8,9 +8,12 @@ use queen_model::{
 };
 
 use crate::{
-    Log,
+    core::Core,
     groups::{group::CursorState, scan::PAGE_ROWS},
-    ops::operations::{OpKey, Wait},
+    ops::{
+        feature::Feature,
+        operations::{OpKey, Wait},
+    },
     rows::table::GroupSlot,
 };
 
@@ -19,7 +22,7 @@ const NO_ROOM: &str = "the partitions of the topics in use do not fit into memor
 /// This many rows are processed in the time that a store takes to write one.
 const ROWS_PER_STEP_ROW: u32 = 6;
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// The group that the current job has read a page for, unless it has been dropped or changed since.
     fn group_of_page(&self, queue: QueueId, name: &str) -> Option<GroupSlot> {
         let slot = *self.cache[self.cache.queue_by_id(queue)?].groups.get(name)?;

@@ -13,9 +13,9 @@ use queen_model::{
 };
 
 use crate::{
-    Log,
     appends::dedup,
-    ops::operations::Wait,
+    core::Core,
+    ops::{feature::Feature, operations::Wait},
     reads::{
         damage::DamagedSegment,
         read_ahead::{Chunk, limit_for},
@@ -26,7 +26,7 @@ use crate::{
 /// A segment, and the hashes of its messages' ids.
 type HashedSegment = (Segment, Arc<[u64]>);
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Caches segments. Returns `false` if the one that holds `from` cannot be decoded.
     pub(crate) fn take_segments(
         &mut self,

@@ -3,10 +3,10 @@
 use queen_model::{spans::Hold, store::StoreFailure};
 
 use crate::{
-    Log,
+    core::Core,
     meter::HashSet,
     ops::{
-        kind::Kind,
+        feature::{CursorUse, Event, Feature},
         operations::{OpKey, Wait},
         waitlists::Awaited,
     },
@@ -18,7 +18,7 @@ use crate::{
 /// A cursor's writes begin a millisecond apart for this many bytes of its spans, because a database logs them whole.
 const BYTES_PER_MS: usize = 4096;
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Caches the spans of any write that is stored, and forgets the leases that it has ended.
     pub(crate) fn spans_written(&mut self, plan: &CursorPlan) {
         let (before, now_us) = (self.groups[plan.group].spans.get(plan.partition), self.now_us());
@@ -49,7 +49,7 @@ impl<T: Copy> Log<T> {
         let row = (partition, Some(group));
         if is_stored {
             let is_transaction =
-                |key: &&OpKey| self.ops.get(**key).is_some_and(|op| matches!(op.kind, Kind::Transaction(_)));
+                |key: &&OpKey| self.ops.get(**key).is_some_and(|op| op.kind.cursor_use() == CursorUse::Exclusive);
             let waiting = self.ops.waiters(&Wait::Cursor(group, partition)).iter().filter(is_transaction);
             self.spans_won(cursor, waiting.copied().min_by_key(|key| key.serial()));
             if write.frees_messages {
@@ -106,8 +106,8 @@ impl<T: Copy> Log<T> {
         for joiner in write.joiners {
             match joiner {
                 Joiner::Acks { op, group, results } => self.acks_written(op, group, results, is_stored),
-                Joiner::Share(op, joiner) if is_stored => self.share_written(op, joiner),
-                Joiner::Share(..) | Joiner::Other(_) => {}
+                Joiner::Ticket(_, ticket) => self.events.push_back(Event::SharedWriteEnded(ticket, is_stored)),
+                Joiner::Other(_) => {}
             }
         }
     }
@@ -115,12 +115,11 @@ impl<T: Copy> Log<T> {
     /// Puts acks before pops among those that wait for a cursor. A transaction needs it alone, so transactions take turns with
     /// all others.
     fn order_waiters(&mut self, (group, partition): (GroupSlot, PartitionSlot), transactions_first: bool) {
-        self.ops.sort_waiters(&Wait::Cursor(group, partition), |kind| match kind {
-            Kind::Transaction(_) if transactions_first => 0,
-            Kind::Transaction(_) => 3,
-            Kind::Pop(_) => 2,
-            Kind::Share(share) if !share.has_settles() => 2,
-            _ => 1,
+        self.ops.sort_waiters(&Wait::Cursor(group, partition), |kind| match kind.cursor_use() {
+            CursorUse::Exclusive if transactions_first => 0,
+            CursorUse::None | CursorUse::Settles => 1,
+            CursorUse::Claims => 2,
+            CursorUse::Exclusive => 3,
         });
     }
 }

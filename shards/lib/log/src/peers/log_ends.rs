@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use queen_model::store::{ChangedPartition, Load};
 
 use crate::{
-    Log,
+    core::Core,
+    ops::feature::{Event, Feature},
     rows::{
         resolve::newest_below,
         table::{PartitionSlot, QueueSlot},
@@ -44,7 +45,7 @@ impl DeferredEnds {
     }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Processes the end of a partition's log as the store reports it. If another broker has written, the groups check
     /// the partition again. Returns whether that was news.
     pub(crate) fn observe_log_end(&mut self, key: PartitionSlot, end: &ChangedPartition) -> bool {
@@ -73,7 +74,7 @@ impl<T: Copy> Log<T> {
         partition.known_by = self.jobs.last();
         self.cache.advance(key, next, stamp_us, visibility);
         self.confirm_for_kafka(key);
-        self.note_stable_offset(key);
+        self.events.push_back(Event::log_end(&self.cache[key], 0));
         self.update_groups(key, true);
         true
     }

@@ -15,9 +15,13 @@ use queen_model::{
 };
 
 use crate::{
-    Log,
+    core::Core,
     groups::unread::Unread,
-    ops::{jobs::Job, operations::OpKey},
+    ops::{
+        feature::{Event, Feature},
+        jobs::Job,
+        operations::OpKey,
+    },
     rows::table::{GroupSlot, QueueSlot},
 };
 
@@ -87,7 +91,7 @@ impl Refresh {
     }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Starts a refresh, if one is due or an operation needs one.
     pub(crate) fn start_refresh(&mut self) {
         let refresh = &mut self.refresh;
@@ -132,11 +136,7 @@ impl<T: Copy> Log<T> {
         }
         self.refresh.missed_groups |= groups.len() >= self.room.changes_max();
         let has_all_groups = before_us.is_none_or(|before_us| safe_us - before_us <= GROUP_CHANGES_KEPT_US);
-        self.bounds.refresh_ended(
-            self.jobs.current(),
-            has_all_groups && most < Some(self.room.changes_max()),
-            self.mono_us,
-        );
+        self.events.push_back(Event::Refreshed(has_all_groups && most < Some(self.room.changes_max())));
         let rereads = self.refresh.missed_changes && self.refresh.reread_due_us <= self.mono_us;
         if rereads {
             self.reread_all();
@@ -163,13 +163,11 @@ impl<T: Copy> Log<T> {
                 found = true;
             }
         }
-        for changed in partitions {
-            self.bounds.append_reported(changed.queue, changed.number);
-            self.retention.append_reported(changed.queue, changed.partition, self.mono_us);
+        for changed in &partitions {
             let Some(queue) = self.cache.queue_by_id(changed.queue) else { continue };
             let cached = self.cache.partition_by_id(changed.partition);
             match cached {
-                Some(key) => found |= self.observe_log_end(key, &changed),
+                Some(key) => found |= self.observe_log_end(key, changed),
                 None if self.topics.is_topic(queue) => {
                     self.read_new_partition(queue, changed.partition);
                     found = true;
@@ -178,6 +176,7 @@ impl<T: Copy> Log<T> {
             }
             found |= self.announce_reported(queue, cached, changed.number) && cached.is_none();
         }
+        self.events.push_back(Event::AppendsReported(partitions));
         self.starts_reported(&starts);
         if !queues.is_empty() || found {
             self.waitlists.wake_awaiting_creation(&mut self.ops);
@@ -215,7 +214,7 @@ impl<T: Copy> Log<T> {
     }
 
     pub(crate) fn refresh_failed(&mut self) {
-        self.bounds.refresh_ended(self.jobs.current(), false, self.mono_us);
+        self.events.push_back(Event::Refreshed(false));
         self.next_refresh(false);
     }
 

@@ -9,8 +9,8 @@ use queen_model::{
 };
 
 use crate::{
-    Log,
-    ops::jobs::Job,
+    core::Core,
+    ops::{feature::Feature, jobs::Job},
     rows::table::{PartitionSlot, QueueSlot},
 };
 
@@ -31,7 +31,7 @@ fn reads_partitions(job: &Job) -> bool {
     )
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Applies the starts that a job of this broker has moved.
     pub(crate) fn starts_changed(&mut self, queue: QueueId, changes: &[StartChange]) {
         self.remember_starts(changes.iter().map(|change| (change.partition, change.after)));

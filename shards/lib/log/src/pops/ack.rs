@@ -25,12 +25,13 @@ use super::{
     shared::{ack::SharedAcks, write::Joiner},
 };
 use crate::{
-    Log, StepResult,
+    core::Core,
     groups::group::{CursorState, Position},
     meter::{HashMap, tick},
     ops::{
+        feature::Feature,
         kind::{AckGroup, AckOp, AckState, RequeueCause, RequeueOp},
-        operations::{OpKey, Wait},
+        operations::{OpKey, StepResult, Wait},
     },
     reads::read_ahead::segment_at,
     rows::{
@@ -123,7 +124,7 @@ fn refused(refusal: AckRefusal) -> Acked {
     Acked { result: Err(refusal), lease_released: false }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     pub(crate) fn step_ack(&mut self, key: OpKey, ack: &mut AckOp) -> StepResult {
         if !ack.retries.is_due(self.mono_us) {
             return StepResult::Pending;

@@ -10,8 +10,9 @@ use queen_model::{
 };
 
 use crate::{
-    Log,
+    core::Core,
     ops::{
+        feature::Feature,
         kind::{AckOp, Kind},
         operations::OpKey,
     },
@@ -73,7 +74,7 @@ impl LateAcks {
     }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Handles a read or a write of an ack that has failed.
     pub(crate) fn ack_failed(&mut self, key: OpKey, failure: &StoreFailure) {
         let may_pass =

@@ -19,11 +19,11 @@ use queen_model::{
 
 use super::shared::ledger::Ledger;
 use crate::{
-    Log,
     appends::ids::Lookup,
+    core::Core,
     groups::group::Position,
     meter::{HashMap, tick},
-    ops::operations::OpKey,
+    ops::{feature::Feature, operations::OpKey},
     reads::read_ahead::segments_from,
     rows::{
         cache::{CachedSegment, Partition},
@@ -221,7 +221,7 @@ impl AckSearch {
     }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Takes a search as far as the cache allows. Returns whether it is finished; otherwise the operation waits.
     pub(crate) fn search_acked(
         &mut self,

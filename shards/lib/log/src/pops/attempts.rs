@@ -16,9 +16,12 @@ use queen_model::{
 
 use super::ack::CursorRef;
 use crate::{
-    Log,
+    core::Core,
     groups::group::Position,
-    ops::operations::{OpKey, Wait},
+    ops::{
+        feature::Feature,
+        operations::{OpKey, Wait},
+    },
     rows::table::{GroupSlot, PartitionSlot},
     writes::batch::WritePurpose,
 };
@@ -74,7 +77,7 @@ impl Position {
     }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// The dead letter of a cached message that has used up the delivery limit, if its queue keeps any.
     pub(crate) fn letter_of_used_up(
         &mut self,

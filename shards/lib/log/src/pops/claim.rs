@@ -13,9 +13,9 @@ use queen_model::{
 
 use super::{renewal, shared::pick::Picks};
 use crate::{
-    Log,
+    core::Core,
     groups::group::{CursorState, Position},
-    ops::{kind::Kind, operations::OpKey},
+    ops::{feature::Feature, kind::Kind, operations::OpKey},
     rows::table::{GroupSlot, PartitionSlot},
     writes::{
         batch::{PopPlan, RunPlan, WritePurpose},
@@ -54,7 +54,7 @@ impl ClaimOptions {
     }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     pub(crate) fn claim(&mut self, key: OpKey, options: ClaimOptions, claims: Vec<Claim>) {
         let lease_id = (!options.auto_ack).then(|| renewal::lease_id(self.new_id(), options.acks_renew, claims.len()));
         let mut runs = Vec::with_capacity(claims.len());

@@ -15,9 +15,9 @@ use super::{
     settle::{CursorUpdate, Retried},
 };
 use crate::{
-    Log,
+    core::Core,
     groups::group::CursorState,
-    ops::operations::OpKey,
+    ops::{feature::Feature, operations::OpKey},
     reads::read_ahead::segment_at,
     rows::table::{GroupSlot, PartitionSlot},
 };
@@ -34,7 +34,7 @@ pub(crate) enum DelayCheck {
     Pending,
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// The failures of a cursor after an update, with the delay that its acks begin.
     pub(crate) fn with_delay(
         &mut self,

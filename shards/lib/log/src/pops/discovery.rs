@@ -22,11 +22,12 @@ use queen_model::{
 
 use super::{listings::Listing, progress::FirstRead};
 use crate::{
-    Log, StepResult,
+    core::Core,
     meter::HashMap,
     ops::{
+        feature::Feature,
         kind::{Kind, PopOp},
-        operations::OpKey,
+        operations::{OpKey, StepResult},
     },
     rows::table::{GroupSlot, QueueSlot},
 };
@@ -139,7 +140,7 @@ impl Turn {
     }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// The queues of a pop's page, in the order of their turns. Returns `None` while they are being read.
     pub(crate) fn discover(&mut self, key: OpKey, pop: &mut PopOp) -> Option<Vec<QueueSlot>> {
         let turn = self.waitlists.turns().of(pop)?;

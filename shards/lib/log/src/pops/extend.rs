@@ -8,17 +8,22 @@ use std::{
 use queen_model::{
     request::{Answer, ExtendRequest, Extended},
     row::CursorRow,
-    store::{Admin, CursorName, Load},
+    store::{Admin, CursorName, Load, Work},
 };
 
 use super::shared::extend::SpanExtension;
 use crate::{
-    Log, StepResult,
+    core::Core,
     groups::group::CursorState,
-    ops::{kind::Kind, operations::OpKey},
+    ops::{
+        feature::Feature,
+        jobs::Job,
+        kind::Kind,
+        operations::{OpKey, StepResult},
+    },
 };
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Has the store extend a lease, or continues without it if all of the lease is known to be in spans.
     pub(crate) fn step_extend(
         &mut self,
@@ -46,7 +51,8 @@ impl<T: Copy> Log<T> {
         if !among.is_empty() && among.iter().all(|cursor| self.is_in_spans(lease, cursor)) {
             return Continue(SpanExtension::new(extend.clone(), self.now_us(), among, nothing));
         }
-        Break(self.start_admin(key, Admin::Extend { tenant: extend.tenant, lease, among, for_us }))
+        self.start(Job::Extend(key), Work::Admin(Admin::Extend { tenant: extend.tenant, lease, among, for_us }));
+        Break(StepResult::Pending)
     }
 
     /// Caches the cursors whose runs the store has extended, and goes on with those that have spans.

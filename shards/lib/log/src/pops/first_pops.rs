@@ -12,9 +12,10 @@ use queen_model::{
 };
 
 use crate::{
-    Log,
+    core::Core,
     meter::HashMap,
     ops::{
+        feature::Feature,
         kind::{Kind, PopOp},
         operations::{OpKey, Wait},
     },
@@ -58,7 +59,7 @@ pub(crate) enum Earlier {
     At(i64),
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Makes sure that the store has a first pop like this one. Returns `false` while that is in progress.
     pub(crate) fn store_first_pop(&mut self, key: OpKey, pop: &PopOp, trusted_us: u64) -> bool {
         let Some(first) = first_pop_of(&pop.request) else { return true };

@@ -6,8 +6,8 @@ use std::collections::VecDeque;
 
 use super::progress::FirstRead;
 use crate::{
-    Log,
-    ops::{kind::Kind, operations::OpKey},
+    core::Core,
+    ops::{feature::Feature, kind::Kind, operations::OpKey},
     writes::pacing::Class,
 };
 
@@ -34,7 +34,7 @@ impl Herd {
     }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Decides about an operation that was just woken. Returns whether it has to wait for a later step.
     pub(crate) fn hold_in_herd(&mut self, key: OpKey) -> bool {
         self.herd.woken += 1;

@@ -100,7 +100,7 @@ impl Listings {
 }
 
 #[cfg(feature = "invariants")]
-impl<T: Copy> crate::Log<T> {
+impl<F: crate::ops::feature::Feature> crate::core::Core<F> {
     /// A listing has only queues of its selection, at their priorities, and its group is prepared on each.
     pub(crate) fn check_listings(&self) {
         for ((tenant, namespace, task), groups) in &self.listings.entries {

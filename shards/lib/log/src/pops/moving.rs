@@ -6,8 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    Log,
-    ops::operations::{OpKey, Wait},
+    core::Core,
+    ops::{
+        feature::Feature,
+        operations::{OpKey, Wait},
+    },
     rows::table::{GroupSlot, PartitionSlot},
 };
 
@@ -54,7 +57,7 @@ impl MovingCursors {
     }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Makes a pop wait for a moving cursor. Returns `false` if that might make it time out: others can keep taking the
     /// messages first.
     pub(crate) fn await_moving(

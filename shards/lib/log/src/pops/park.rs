@@ -6,12 +6,16 @@ use queen_model::request::{Answer, Scope};
 
 use super::{discovery::Discovery, progress::FirstRead};
 use crate::{
-    Log, StepResult,
-    ops::{kind::PopOp, operations::OpKey},
+    core::Core,
+    ops::{
+        feature::Feature,
+        kind::PopOp,
+        operations::{OpKey, StepResult},
+    },
     rows::table::{GroupSlot, PartitionSlot},
 };
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Whether a pop with less than a full batch waits for more messages.
     pub(crate) fn should_linger(&mut self, key: OpKey, pop: &mut PopOp, group: GroupSlot) -> bool {
         let queue = self.groups[group].queue;

@@ -9,14 +9,17 @@ use queen_model::{
 };
 
 use crate::{
-    Log,
+    core::Core,
     groups::group::Position,
-    ops::operations::{OpKey, Wait},
+    ops::{
+        feature::Feature,
+        operations::{OpKey, Wait},
+    },
     rows::table::{GroupSlot, PartitionSlot},
     writes::batch::WritePurpose,
 };
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Moves a group's cursor past a batch that cannot be read, and leaves one dead letter that says why. The pop waits for that.
     pub(crate) fn pass_unreadable(
         &mut self,

@@ -23,9 +23,13 @@ use super::{
     targets::Targets,
 };
 use crate::{
-    Log, StepResult,
+    core::Core,
     groups::group::{Availability, CursorState},
-    ops::{kind::PopOp, operations::OpKey},
+    ops::{
+        feature::Feature,
+        kind::PopOp,
+        operations::{OpKey, StepResult},
+    },
     reads::slices::{Obstacle, ReadRange, Taken},
     rows::{
         catch_up::ReadFor,
@@ -134,7 +138,7 @@ impl PopOp {
     }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     pub(crate) fn step_pop(&mut self, key: OpKey, pop: &mut PopOp) -> StepResult {
         if self.waitlists.are_pops_paused() {
             return StepResult::Answer(Answer::Popped(Popped { paused: true, ..pop.empty() }));

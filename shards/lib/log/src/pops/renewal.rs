@@ -17,12 +17,13 @@ use queen_model::{
 
 use super::ack::{AckWrite, CursorRef, kept};
 use crate::{
-    Log, StepResult,
+    core::Core,
     groups::group::Position,
     meter::tick,
     ops::{
+        feature::Feature,
         kind::Kind,
-        operations::{OpKey, Wait},
+        operations::{OpKey, StepResult, Wait},
     },
     writes::batch::WritePurpose,
 };
@@ -99,7 +100,7 @@ pub(crate) struct RenewOp {
     left: Vec<CursorName>,
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Makes the write of an ack renew its lease, if that is due. Returns the lease then, for
     /// [`renew_other_partitions`](Self::renew_other_partitions).
     pub(crate) fn renew_with(&self, write: &mut AckWrite) -> Option<LeaseId> {

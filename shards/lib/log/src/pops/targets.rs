@@ -11,12 +11,13 @@ use queen_model::{
 
 use super::first_pops::{Earlier, TRUSTED_US, TRUSTED_WITHOUT_QUEUE_US};
 use crate::{
-    Log,
+    core::Core,
     groups::{
         group::{CursorState, Position},
         scan::Scan,
     },
     ops::{
+        feature::Feature,
         kind::PopOp,
         operations::{OpKey, Wait},
     },
@@ -42,7 +43,7 @@ pub(crate) enum Targets {
     Pending,
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Finds the queues or the partition that a pop takes messages from. If the group is new, registers it.
     pub(crate) fn targets(&mut self, key: OpKey, pop: &mut PopOp) -> Targets {
         let tenant = pop.request.tenant;

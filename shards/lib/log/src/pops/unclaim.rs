@@ -8,13 +8,13 @@ use queen_model::spans::Span;
 
 use super::shared::write::Joiner;
 use crate::{
-    Log,
+    core::Core,
     groups::group::{CursorState, Position},
-    ops::operations::OpKey,
+    ops::{feature::Feature, operations::OpKey},
     writes::batch::{PopPlan, RunPlan, WritePurpose},
 };
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Plans the writes that undo these claims, which have just been written.
     pub(crate) fn unclaim(&mut self, op: OpKey, mut runs: Vec<RunPlan>) {
         for run in &mut runs {

@@ -6,9 +6,13 @@
 use queen_model::request::{Answer, Failure, SMALL_ANSWER_BYTES};
 
 use crate::{
-    Log, StepResult,
+    core::Core,
     meter::HashMap,
-    ops::{kind::Kind, operations::OpKey},
+    ops::{
+        feature::Feature,
+        kind::Kind,
+        operations::{OpKey, Operations, StepResult},
+    },
 };
 
 /// The pause before an operation looks for room again, and for how long it does.
@@ -31,21 +35,20 @@ impl AnswerRoom {
     pub(crate) fn fits(&self, bytes: usize) -> bool {
         bytes <= SMALL_ANSWER_BYTES || self.budget.is_none_or(|(used, total)| used == 0 || used + bytes <= total)
     }
-}
 
-impl<T: Copy> Log<T> {
-    /// Tells the log how much of the budget is used. That has to include all pops and fetches that it has answered.
-    pub fn set_answer_budget(&mut self, used_bytes: usize, total_bytes: usize) {
-        let AnswerRoom { budget, promised, short } = &mut self.answer_room;
+    pub(crate) fn set_budget<F: Feature>(&mut self, used_bytes: usize, total_bytes: usize, ops: &Operations<F>) {
+        let Self { budget, promised, short } = self;
         promised.retain(|(key, _)| {
-            self.ops.get(*key).is_some_and(|op| op.committing || matches!(op.kind, Kind::Share(_)) && !op.parked)
+            ops.get(*key).is_some_and(|op| op.committing || matches!(op.kind, Kind::Feature(_)) && !op.parked)
         });
         if !short.is_empty() {
-            short.retain(|key, _| self.ops.get(*key).is_some_and(|op| !op.parked));
+            short.retain(|key, _| ops.get(*key).is_some_and(|op| !op.parked));
         }
         *budget = Some((used_bytes + promised.iter().map(|(_, bytes)| bytes).sum::<usize>(), total_bytes));
     }
+}
 
+impl<F: Feature> Core<F> {
     /// Takes room for an operation's answer. Without any, the operation runs again after a pause, and this is false.
     pub(crate) fn take_answer_room(&mut self, key: OpKey, bytes: usize) -> bool {
         let room = &mut self.answer_room;

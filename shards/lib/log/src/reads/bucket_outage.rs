@@ -8,7 +8,14 @@ use queen_model::{
     store::{JobId, Load},
 };
 
-use crate::{Log, StepResult, meter::HashMap, ops::operations::OpKey};
+use crate::{
+    core::Core,
+    meter::HashMap,
+    ops::{
+        feature::Feature,
+        operations::{OpKey, StepResult},
+    },
+};
 
 /// A load that has failed is not made again for this long.
 const RETRY_US: u64 = 1_000_000;
@@ -42,7 +49,7 @@ impl BucketOutage {
     }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Whether a load has failed within the last second or since the operation came, so that it is not made again.
     pub(crate) fn is_unreachable(&self, key: OpKey, load: &Load) -> bool {
         let failed = self.jobs.bucket_outage().failed.get(load);

@@ -24,8 +24,11 @@ use queen_model::{
 
 use super::{read_ahead::segments_from, slices::LOAD_BYTES};
 use crate::{
-    Log, StepResult,
-    ops::operations::OpKey,
+    core::Core,
+    ops::{
+        feature::Feature,
+        operations::{OpKey, StepResult},
+    },
     rows::{catch_up::ReadFor, resolve::Resolution, table::PartitionSlot},
 };
 
@@ -69,7 +72,7 @@ impl Budget {
     }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     pub(crate) fn step_consume(&mut self, key: OpKey, request: &ConsumeRequest) -> StepResult {
         let wait_for_more = self.may_wait_for_more(key);
         let mut budget = Budget {

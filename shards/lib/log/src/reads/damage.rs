@@ -12,10 +12,14 @@ use queen_model::{
 };
 
 use crate::{
-    Log,
+    core::Core,
     groups::group::CursorState,
     meter::HashMap,
-    rows::table::{GroupSlot, PartitionSlot},
+    ops::feature::Feature,
+    rows::{
+        cache::Cache,
+        table::{GroupSlot, PartitionSlot},
+    },
 };
 
 /// How long until a segment that readers still ask for is reported again.
@@ -89,18 +93,17 @@ impl DamageReports {
     pub(crate) fn take(&mut self) -> Vec<(PartitionId, DamagedSegment)> {
         std::mem::take(&mut self.new)
     }
-}
 
-impl<T: Copy> Log<T> {
-    /// How many segments readers have found damaged in the last hour, but for those that were restored or removed since.
     #[must_use]
-    pub fn damaged_segments(&self) -> u64 {
-        let log_start = |id| self.cache.partition_by_id(id).map_or(0, |partition| self.cache[partition].log_start);
-        let known = self.reports.damaged().known.iter();
-        known.filter(|((id, _), known)| self.mono_us < known.found_us + KNOWN_US && known.end > log_start(*id)).count()
+    pub(crate) fn count(&self, cache: &Cache, mono_us: u64) -> u64 {
+        let log_start = |id| cache.partition_by_id(id).map_or(0, |partition| cache[partition].log_start);
+        let known = self.known.iter();
+        known.filter(|((id, _), known)| mono_us < known.found_us + KNOWN_US && known.end > log_start(*id)).count()
             as u64
     }
+}
 
+impl<F: Feature> Core<F> {
     /// A partition and the offset in it at which one of these groups stands before a damaged segment.
     pub(crate) fn stop_at_damage(
         &self,

@@ -2,20 +2,20 @@
 //!
 //! A message that was pushed here has waited since its request came, and any other one since its timestamp.
 
-use std::{mem, ops::Range, sync::Arc};
+use std::{mem, ops::Range};
 
-use queen_model::{groups::SplitRetries, kafka::request::ConsumerState, options::SLA, request::Slice, segment::Format};
+use queen_model::{kafka::request::ConsumerState, options::SLA, request::Slice, segment::Format};
 
 use crate::{
-    Log,
-    groups::group::CursorState,
+    core::Core,
+    ops::feature::Feature,
     rows::{
         cache::Arrival,
         table::{GroupSlot, PartitionSlot},
     },
 };
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Measures the delivery of consecutive messages of one segment. `first_counted` is given how long some have waited,
     /// and says from which offset on those count.
     pub(crate) fn measure_delivery(
@@ -68,23 +68,6 @@ impl<T: Copy> Log<T> {
         let Some(group) = self.groups.get(group) else { return (0, 0) };
         let (queue, partition) = (self.cache.queue_of(partition).row.id, self.cache[partition].id);
         self.reports.replays().end(queue, &group.name, partition).unwrap_or((0, group.changed_us))
-    }
-
-    /// The retries in smaller batches that are under way in queues with a target. Forgets those that have ended.
-    pub fn split_retries(&mut self) -> SplitRetries {
-        let mut found = SplitRetries::new();
-        self.reports.split_retries().retain(|&(group, partition), changed_us| {
-            queen_coop::spend(1);
-            let Some(group) = self.groups.get(group).filter(|group| group.changed_us == *changed_us) else {
-                return false;
-            };
-            let Some((cursor, row)) = group.cursors.get(&partition).zip(self.cache.get(partition)) else {
-                return false;
-            };
-            found.insert((row.id, Arc::clone(&group.name)), cursor.delivered_until);
-            cursor.busy || !matches!(cursor.state, CursorState::Row(at) if at.run_end >= cursor.delivered_until)
-        });
-        found
     }
 
     /// Measures a read by offset, as that of a facade or for Rembus, in a queue with a target. Nothing tells one such reader

@@ -6,12 +6,17 @@ use queen_model::request::{Answer, FetchError, Fetched};
 
 use super::slices::{Obstacle, ReadRange, Taken};
 use crate::{
-    Log, StepResult,
-    ops::{kind::FetchOp, operations::OpKey, waitlists::Awaited},
+    core::Core,
+    ops::{
+        feature::Feature,
+        kind::FetchOp,
+        operations::{OpKey, StepResult},
+        waitlists::Awaited,
+    },
     rows::{cache::Partition, catch_up::ReadFor, resolve::Resolution},
 };
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     pub(crate) fn step_fetch(&mut self, key: OpKey, fetch: &mut FetchOp) -> StepResult {
         // Other brokers may have written more, or deleted the queue.
         if self.refresh_once(key, &mut fetch.refreshed, &[]) {

@@ -6,9 +6,9 @@ use queen_model::{
     row::QueueRow,
 };
 
-use crate::{Log, meter::tick};
+use crate::{core::Core, meter::tick, ops::feature::Feature};
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Counts the jumps of a job as missed. The cache must not have its outcome yet. `seek` is that, unless messages were removed.
     pub(crate) fn measure_jumps(&mut self, jumps: Option<Box<Jumps>>, seek: Option<&ChangedGroup>) {
         let Some(Jumps { queue, mut list }) = jumps.map(|jumps| *jumps) else { return };
@@ -19,7 +19,7 @@ impl<T: Copy> Log<T> {
         let missed = list.iter().map(|jump| jump.to.saturating_sub(jump.from)).sum();
         self.reports.meters().dropped(&queue, missed, self.mono_us);
         if let Some(changed) = seek {
-            self.replays().note_seek(changed, &list);
+            self.reports.replays_mut().note_seek(changed, &list);
         }
     }
 
@@ -35,7 +35,7 @@ impl<T: Copy> Log<T> {
             let is_known = self.config.refresh_intervals_us.is_none() || self.reports.meters().is_never_read(queue);
             return fetched_until.filter(|_| is_known).unwrap_or(jump.to);
         };
-        let replayed = self.replays().end(queue.id, name, jump.partition).map(|(offset, _)| offset);
+        let replayed = self.reports.replays_mut().end(queue.id, name, jump.partition).map(|(offset, _)| offset);
         let popped = partition.and_then(|partition| {
             let group = self.cache.queue_of(partition).groups.get(name)?;
             Some(self.groups[*group].cursors.get(&partition)?.delivered_until)

@@ -7,7 +7,11 @@
 use queen_model::store::Load;
 
 use super::slices::LOAD_BYTES;
-use crate::{Log, meter::HashSet, ops::operations::OpKey};
+use crate::{
+    core::Core,
+    meter::HashSet,
+    ops::{feature::Feature, operations::OpKey},
+};
 
 /// The first loads of an operation may take this part of the cache together, if they have their usual size.
 const CACHE_PARTS: usize = 4;
@@ -33,7 +37,7 @@ impl PacedLoads {
     }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Makes an operation wait for segments, unless it waits for enough others. Then it has to ask again in its next step.
     pub(crate) fn need_in_turn(&mut self, key: OpKey, load: Load) {
         let Load::Segments { partition, from, .. } = load else { return self.need(key, load) };

@@ -16,7 +16,7 @@ use queen_model::{
 };
 
 use super::slices::LOAD_BYTES;
-use crate::{Log, rows::table::PartitionSlot};
+use crate::{core::Core, ops::feature::Feature, rows::table::PartitionSlot};
 
 /// A stream is extended while it has less than this in loads that its reader has not got through.
 const WINDOW_BYTES: usize = 2 * LOAD_BYTES as usize;
@@ -181,7 +181,7 @@ pub(crate) fn limit_for(rows: usize, bytes: usize) -> u32 {
     (fitting.min(SEGMENTS_PER_LOAD as usize) as u32).max(LIMIT_MIN)
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Notes the end of a load, with what it has brought if that can be read. Returns whether the cache should take it.
     pub(crate) fn note_load_end(&mut self, load: &Load, chunk: Option<Chunk>) -> bool {
         let &Load::Segments { partition: id, from, max_bytes: LOAD_BYTES, .. } = load else { return true };

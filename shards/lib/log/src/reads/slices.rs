@@ -7,8 +7,8 @@ use queen_model::{request::Slice, segment::Format, store::Load};
 
 use super::read_ahead::segments_from;
 use crate::{
-    Log,
-    ops::operations::OpKey,
+    core::Core,
+    ops::{feature::Feature, operations::OpKey},
     rows::table::{GroupSlot, PartitionSlot},
 };
 
@@ -47,7 +47,7 @@ pub(crate) enum Obstacle {
     BucketOutage,
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Why an operation cannot have the segments of a load.
     pub(crate) fn obstacle(&self, key: OpKey, load: &Load) -> Option<Obstacle> {
         if self.is_absent(key, load) {

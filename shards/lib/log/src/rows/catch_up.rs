@@ -12,9 +12,12 @@ use queen_model::{
 
 use super::table::{GroupSlot, PartitionSlot, QueueSlot};
 use crate::{
-    Log,
+    core::Core,
     groups::group::CursorState,
-    ops::operations::{OpKey, Wait},
+    ops::{
+        feature::Feature,
+        operations::{OpKey, Wait},
+    },
     peers::refresh::CURSORS_MAX,
 };
 
@@ -28,7 +31,7 @@ pub(crate) enum ReadFor<'a> {
     Fetch(u64),
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// The load of a partition's row, which need not be cached.
     pub(crate) fn row_load(&self, id: PartitionId, purpose: ReadFor<'_>) -> Load {
         if self.is_store_shared() { self.catch_up(id, &[purpose]) } else { Load::PartitionById(id) }

@@ -3,7 +3,7 @@
 use queen_coop as coop;
 
 use super::table::{PartitionSlot, QueueSlot};
-use crate::Log;
+use crate::{core::Core, ops::feature::Feature};
 
 /// A turn drops this many for each row of a small step.
 const PARTITIONS_PER_ROW: usize = 2;
@@ -34,7 +34,7 @@ impl Doomed {
     }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Leaves a queue to the next turns if it is too large for one. Returns whether it is.
     pub(crate) fn doom(&mut self, queue: QueueSlot) -> bool {
         if self.cache[queue].partitions.len() <= self.doomed_per_turn() {

@@ -4,8 +4,6 @@ use std::sync::{Arc, Weak};
 
 use queen_model::segment::Segment;
 
-use crate::{Log, ops::kind::Kind};
-
 /// The segments that were in use when they left the cache, with their sizes.
 #[derive(Debug, Default)]
 pub(crate) struct Evicted(Vec<(Weak<Segment>, usize)>);
@@ -28,20 +26,5 @@ impl Evicted {
 
     fn forget_freed(&mut self) {
         self.0.retain(|(segment, _)| segment.strong_count() > 0);
-    }
-}
-
-impl<T: Copy> Log<T> {
-    /// The size of the segments that have left the cache and are still in memory.
-    pub fn evicted_bytes(&mut self) -> usize {
-        self.cache.evicted_bytes()
-    }
-
-    /// Answers the fetches that have messages and wait for more. They would keep their segments until their time is up.
-    pub fn end_partial_fetches(&mut self) {
-        let is_partial =
-            |kind: &Kind| matches!(kind, Kind::Fetch(fetch) if fetch.last.iter().any(|it| !it.slices.is_empty()));
-        let partial: Vec<_> = self.ops.iter().filter(|(_, op)| is_partial(&op.kind)).map(|(key, _)| key).collect();
-        partial.into_iter().for_each(|key| self.finish_early(key));
     }
 }

@@ -9,12 +9,12 @@ use queen_model::id::PartitionId;
 
 use super::table::{PartitionSlot, QueueSlot};
 use crate::{
-    Log,
+    core::Core,
     groups::group::CursorState,
-    ops::{kind::Kind, operations::Wait, waitlists::Awaited},
+    ops::{feature::Feature, kind::Kind, operations::Wait, waitlists::Awaited},
 };
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Removes a queue and everything in it, so that its name is read again. If something in it is part of a commit,
     /// the queue stays in the cache without its name until that is done. So does a [large](super::doomed) one for some turns.
     pub(crate) fn forget_queue(&mut self, key: QueueSlot) {
@@ -87,19 +87,6 @@ impl<T: Copy> Log<T> {
             if self.ops.get(op).is_some_and(|op| op.parked) {
                 self.ops.make_ready(op);
             }
-        }
-    }
-
-    /// Tells the log that a standby has taken over. Every partition is read again before it is used, so that no cursor
-    /// moves past messages that are only in the cache. So is every cursor, which may be further back there.
-    /// Topics that are watched are read at once, so that their consumers hear of a loss.
-    pub fn store_was_replaced(&mut self) {
-        self.cache.mark_all_stale();
-        self.listings.forget_all();
-        self.forget_transactions();
-        self.topics.forget_all(&mut self.ops);
-        for group in self.groups.iter().map(|(group, _)| group).collect::<Vec<_>>() {
-            self.forget_cursors(group);
         }
     }
 

@@ -13,15 +13,16 @@ use queen_model::{
 
 use super::table::PartitionSlot;
 use crate::{
-    Log,
+    core::Core,
     ops::{
+        feature::Feature,
         jobs::Job,
         operations::{OpKey, Wait},
     },
     reads::slices::LOAD_BYTES,
 };
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Reads rows for an operation and makes it wait for them. Segments that are cached in the other format are
     /// converted instead. For records, the aborted transactions among them are read first.
     pub(crate) fn need_in(&mut self, key: OpKey, format: Format, mut load: Load) {

@@ -23,8 +23,9 @@ use super::{
     table::{PartitionSlot, QueueSlot},
 };
 use crate::{
-    Log,
+    core::Core,
     ops::{
+        feature::Feature,
         jobs::Job,
         operations::{OpKey, Wait},
     },
@@ -85,7 +86,7 @@ impl Losses {
     }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Has the store check what is known here of a partition.
     pub(crate) fn suspect_loss(&mut self, key: PartitionSlot) {
         let row = &self.cache[key];

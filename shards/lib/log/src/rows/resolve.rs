@@ -15,9 +15,10 @@ use super::{
     table::{GroupSlot, PartitionSlot, QueueSlot},
 };
 use crate::{
-    Log,
+    core::Core,
     groups::group::Group,
     ops::{
+        feature::Feature,
         jobs::Job,
         operations::{OpKey, Wait},
     },
@@ -34,7 +35,7 @@ pub(crate) enum Resolution<S> {
     Absent,
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Reads rows for an operation and makes it wait for them.
     pub(crate) fn need(&mut self, key: OpKey, load: Load) {
         self.need_in(key, Format::Records, load);

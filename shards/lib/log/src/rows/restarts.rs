@@ -12,7 +12,7 @@ use super::{
     cache::Partition,
     table::{PartitionSlot, QueueSlot},
 };
-use crate::Log;
+use crate::{core::Core, ops::feature::Feature};
 
 /// The last restart of the store.
 #[derive(Debug, Default)]
@@ -24,26 +24,17 @@ pub(crate) struct LastRestart {
     unchecked: BTreeSet<QueueId>,
 }
 
-impl<T: Copy> Log<T> {
-    /// Tells the log of the store's last restart, before it gets any outcome from after that. The store itself must not
-    /// write what it was sent before.
-    pub fn store_has_restarted(&mut self, restart: Restart) {
+impl<F: Feature> Core<F> {
+    /// Notes the last restart. If that is news, returns the queues that may have had cached writes.
+    pub(crate) fn note_restart(&mut self, restart: Restart) -> Option<Vec<QueueSlot>> {
         if self.losses.last_restart().restart == restart {
-            return;
+            return None;
         }
         let queues = self.cache.queues().map(|(queue, _)| queue);
         let (caching, others): (Vec<_>, _) = queues.partition(|&queue| self.may_have_cached_writes(queue));
         let unchecked = others.into_iter().map(|queue| self.cache[queue].row.id).collect();
         *self.losses.last_restart_mut() = LastRestart { restart, known_by: self.jobs.last(), unchecked };
-        // These writes may follow lost messages, or take their offsets in the old epoch.
-        let unsent = self.commits.take_unsent();
-        self.give_back(unsent, None);
-        self.give_back_direct();
-        for bundle in self.bundles.take_unsent() {
-            self.bundle_rejected(bundle, None);
-        }
-        self.forget_cached_writes(&caching);
-        self.store_was_replaced();
+        Some(caching)
     }
 
     fn may_have_cached_writes(&self, queue: QueueSlot) -> bool {
@@ -52,7 +43,7 @@ impl<T: Copy> Log<T> {
 
     /// Drops the messages and transaction ids of these queues from the cache. A lost message must not be read as one of the
     /// new epoch, nor make another one a duplicate.
-    fn forget_cached_writes(&mut self, queues: &[QueueSlot]) {
+    pub(crate) fn forget_cached_writes(&mut self, queues: &[QueueSlot]) {
         let mut forgotten = BTreeSet::new();
         for key in queues.iter().flat_map(|&queue| self.cache.partitions_of(queue)).collect::<Vec<_>>() {
             let Partition { id, log_start, next, stamp_us, mark, unconfirmed, .. } = self.cache[key];

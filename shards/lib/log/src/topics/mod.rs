@@ -22,10 +22,13 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::tags::{Digests, Known};
 use crate::{
-    Log, StepResult,
+    core::Core,
     groups::scan::PAGE_ROWS,
     meter::HashMap,
-    ops::operations::{OpKey, Wait},
+    ops::{
+        feature::Feature,
+        operations::{OpKey, StepResult, Wait},
+    },
     rows::{
         cache::Cache,
         resolve::Resolution,
@@ -177,7 +180,7 @@ pub(crate) struct CreateTopicOp {
     pub(crate) ids: Vec<QueueId>,
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     pub(crate) fn step_create_topic(&mut self, key: OpKey, op: &mut CreateTopicOp) -> StepResult {
         if let Some(queue) = self.cache.queue(op.tenant, &op.name).filter(|_| !op.ids.is_empty()) {
             let id = self.cache[queue].row.id;

@@ -4,9 +4,9 @@ use std::{mem, sync::Arc};
 
 use queen_model::row::PartitionRow;
 
-use crate::{Log, groups::scan::PAGE_ROWS, rows::table::QueueSlot};
+use crate::{core::Core, groups::scan::PAGE_ROWS, ops::feature::Feature, rows::table::QueueSlot};
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Drops views that nobody uses while all take too much. Returns whether they fit.
     pub(crate) fn make_room_for_view(&mut self, growing: QueueSlot) -> bool {
         let bytes_max = self.room.view_bytes_max();

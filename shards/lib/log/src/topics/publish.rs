@@ -18,7 +18,7 @@ use crate::{
 
 impl Topics {
     /// Tells the watches if a queue's row has changed.
-    pub(crate) fn publish_row<T>(&mut self, queue: QueueSlot, row: &QueueRow, ops: &mut Operations<T>) {
+    pub(crate) fn publish_row<F>(&mut self, queue: QueueSlot, row: &QueueRow, ops: &mut Operations<F>) {
         let Some(view) = self.views.get_mut(&queue).filter(|view| view.row != *row) else { return };
         if is_ranked(row) != is_ranked(&view.row) {
             return self.forget(queue, ops);
@@ -30,7 +30,7 @@ impl Topics {
     }
 
     /// Tells the watches if a partition is new, or its watermarks or epochs have changed.
-    pub(crate) fn publish_head<T>(&mut self, row: &Partition, ops: &mut Operations<T>) {
+    pub(crate) fn publish_head<F>(&mut self, row: &Partition, ops: &mut Operations<F>) {
         let Some(view) = self.views.get_mut(&row.queue) else { return };
         let index = match &mut view.ranks {
             None => index_of(&row.name),
@@ -64,7 +64,7 @@ impl Topics {
         self.wake_watches(row.queue, ops, |wait| before.is_none() || wait == TopicWait::Watermarks);
     }
 
-    fn wake_watches<T>(&mut self, queue: QueueSlot, ops: &mut Operations<T>, is_concerned: impl Fn(TopicWait) -> bool) {
+    fn wake_watches<F>(&mut self, queue: QueueSlot, ops: &mut Operations<F>, is_concerned: impl Fn(TopicWait) -> bool) {
         while let Some(view) = self.views.get_mut(&queue)
             && let Some(at) = view.watches.iter().position(|(_, wait)| is_concerned(*wait))
         {
@@ -74,13 +74,13 @@ impl Topics {
     }
 
     /// Drops the view of a queue. Its watches look for the queue again.
-    pub(crate) fn forget<T>(&mut self, queue: QueueSlot, ops: &mut Operations<T>) {
+    pub(crate) fn forget<F>(&mut self, queue: QueueSlot, ops: &mut Operations<F>) {
         self.wake_watches(queue, ops, |_| true);
         self.bytes -= self.views.remove(&queue).map_or(0, |view| view.bytes);
     }
 
     /// Drops all views, because something that another broker has done may have been missed.
-    pub(crate) fn forget_all<T>(&mut self, ops: &mut Operations<T>) {
+    pub(crate) fn forget_all<F>(&mut self, ops: &mut Operations<F>) {
         self.bytes = 0;
         for (key, _) in mem::take(&mut self.views).into_values().flat_map(|view| view.watches) {
             ops.make_ready(key);

@@ -14,11 +14,11 @@ use queen_model::{
 };
 
 use crate::{
-    Log,
     appends::{body::AppendBody, dedup, inflight::InflightAppend, segment_transactions::SegmentTransactions},
+    core::Core,
     groups::group::Position,
     meter::HashMap,
-    ops::{jobs::Job, operations::OpKey},
+    ops::{feature::Feature, jobs::Job, operations::OpKey},
     pops::shared::{
         ledger::Ledger,
         write::{Joiner, SharedWrite},
@@ -226,13 +226,7 @@ impl Plan {
     }
 }
 
-impl<T: Copy> Log<T> {
-    /// Sets the size in bytes from which the store writes a batch's bodies while it commits the batch before, and lets
-    /// smaller batches overtake. `None`, the default, if it does not.
-    pub fn set_large_commit_bytes(&mut self, bytes: Option<usize>) {
-        self.commits.set_large_bytes(bytes);
-    }
-
+impl<F: Feature> Core<F> {
     /// Whether the next batch has room for more writes.
     pub(crate) fn can_plan_writes(&self) -> bool {
         self.commits.has_room(self.mono_us) && self.commits.has_room_in_step(&self.pacing, self.mono_us)

@@ -134,6 +134,14 @@ impl BatchBuilder {
     }
 }
 
+/// The writes that are planned or in commit, in batches and in bundles.
+#[cfg(feature = "invariants")]
+pub(crate) struct Writes<'a> {
+    pub(crate) appends: Vec<&'a AppendPlan>,
+    pub(crate) cursors: Vec<&'a CursorPlan>,
+    pub(crate) pops: Vec<&'a PopPlan>,
+}
+
 impl Commits {
     pub(crate) fn new(lanes_max: usize) -> Self {
         Self { lanes_max, ..Self::default() }
@@ -510,8 +518,8 @@ impl Commits {
     }
 
     /// The writes of the batches that are being built.
-    pub(crate) fn writes(&self) -> crate::check::Writes<'_> {
-        crate::check::Writes {
+    pub(crate) fn writes(&self) -> Writes<'_> {
+        Writes {
             appends: self
                 .batches()
                 .flat_map(|batch| batch.appends.values())
@@ -519,7 +527,6 @@ impl Commits {
                 .collect(),
             cursors: self.next.cursors.iter().collect(),
             pops: self.next.pops.iter().collect(),
-            members: Vec::new(),
         }
     }
 }

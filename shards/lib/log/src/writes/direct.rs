@@ -12,7 +12,12 @@ use std::{collections::BTreeMap, mem};
 use queen_model::{id::QueueId, store::JobId};
 
 use super::batch::{AppendPlan, Plan};
-use crate::{Log, meter::HashMap, ops::operations::OpKey, rows::table::PartitionSlot};
+use crate::{
+    core::Core,
+    meter::HashMap,
+    ops::{feature::Feature, operations::OpKey},
+    rows::table::PartitionSlot,
+};
 
 /// A batch is due at this age or size.
 pub(crate) const GATHER_US: u64 = 10_000;
@@ -83,6 +88,14 @@ impl OpenBatch {
 }
 
 impl DirectBatches {
+    pub(crate) fn enable(&mut self, commits_max: usize) {
+        (self.lanes_max, self.upload_bytes_min) = ((commits_max / 2).max(1), UPLOAD_BYTES_MIN);
+    }
+
+    pub(crate) fn set_upload_bytes_min(&mut self, bytes: usize) {
+        self.upload_bytes_min = bytes;
+    }
+
     /// Whether a batch takes more writes. All batches together hold no more than the next round of commits can take.
     pub(super) fn has_room(&self, key: BatchKey, rows_max: usize) -> bool {
         self.open_bytes < 2 * self.lanes_max * BATCH_BYTES
@@ -150,6 +163,12 @@ impl DirectBatches {
         (Plan { appends, ..Plan::default() }, bytes >= self.upload_bytes_min)
     }
 
+    /// Ends any batch that is being built, and returns its writes.
+    pub(crate) fn take_unsent(&mut self) -> Option<Plan> {
+        let &key = self.open.keys().next()?;
+        Some(self.take(key).0)
+    }
+
     fn started(&mut self, job: JobId, BatchKey { queue, behind }: BatchKey) {
         if let Some(leader) = self.in_flight.iter_mut().find(|commit| Some(commit.job) == behind) {
             leader.takes_follower = false;
@@ -204,18 +223,7 @@ impl DirectBatches {
     }
 }
 
-impl<T: Copy> Log<T> {
-    /// Gives queues with direct writes batches of their own, for a store that can upload them. They get half the lanes.
-    pub fn enable_direct_writes(&mut self) {
-        let direct = self.commits.direct_mut();
-        (direct.lanes_max, direct.upload_bytes_min) = ((self.config.commits_max / 2).max(1), UPLOAD_BYTES_MIN);
-    }
-
-    /// Sets the size from which such batches are uploaded, for tests.
-    pub fn set_upload_bytes_min(&mut self, bytes: usize) {
-        self.commits.direct_mut().upload_bytes_min = bytes;
-    }
-
+impl<F: Feature> Core<F> {
     /// The route of the messages that clients append to a partition.
     pub(crate) fn route_of(&self, partition: PartitionSlot) -> Route {
         let is_direct = self.commits.direct().lanes_max > 0
@@ -239,17 +247,16 @@ impl<T: Copy> Log<T> {
         }
     }
 
-    /// Has the writes of all direct batches that are not in commit yet planned again.
-    pub(crate) fn give_back_direct(&mut self) {
-        while let Some(&key) = self.commits.direct().open.keys().next() {
-            let (plan, _) = self.commits.direct_mut().take(key);
-            self.give_back(plan, None);
-        }
-        self.wake_direct_writers();
-    }
-
     pub(crate) fn wake_direct_writers(&mut self) {
         mem::take(&mut self.commits.direct_mut().waiting).into_values().for_each(|op| self.ops.make_ready(op));
+    }
+
+    /// The next operation that can run. When none is left, the direct batches that are due leave, which makes room for more.
+    pub(crate) fn next_ready(&mut self) -> Option<OpKey> {
+        self.ops.pop_ready().or_else(|| {
+            self.emit_direct();
+            self.ops.pop_ready()
+        })
     }
 }
 

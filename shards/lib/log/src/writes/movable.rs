@@ -8,14 +8,14 @@ use queen_model::{id::offset_of_message_id, kafka::transactions::Visibility, seg
 
 use super::batch::{AppendPlan, MessagePlan};
 use crate::{
-    Log,
     appends::{body::AppendBody, producer_state::ProducerState},
+    core::Core,
     meter::tick,
-    ops::operations::OpKey,
+    ops::{feature::Feature, operations::OpKey},
     rows::table::PartitionSlot,
 };
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Whether a partition's segments of records are movable now. Producers and open transactions pass from each segment to
     /// the next, and an encrypted body is bound to its offset.
     pub(crate) fn appends_may_move(&self, slot: PartitionSlot) -> bool {

@@ -5,7 +5,7 @@
 
 use queen_model::{bundle::Bundle, small_write, store::Work};
 
-use crate::{Log, ops::kind::Kind};
+use crate::ops::kind::Kind;
 
 /// The bounds of a step in rows.
 const ROWS_MIN: usize = 32;
@@ -70,6 +70,10 @@ impl Pacing {
         Self { is_store_serial: commits_max == 1, ..Self::default() }
     }
 
+    pub(crate) fn fix_rows(&mut self, rows: usize) {
+        self.fixed_rows = Some(rows);
+    }
+
     /// Notes that clients' writes of this [weight](queen_model::store::Work::weight_rows) go to the store.
     pub(crate) fn note_written(&mut self, rows: usize, mono_us: u64) {
         if rows > 0 {
@@ -123,7 +127,7 @@ impl Pacing {
     }
 
     /// The class of a client's new operation.
-    pub(crate) fn classify(&mut self, kind: &Kind, mono_us: u64) -> Class {
+    pub(crate) fn classify<F>(&mut self, kind: &Kind<F>, mono_us: u64) -> Class {
         let (width, bytes) = match kind {
             Kind::Push(push) => {
                 (push.parts.len(), push.request.parts.iter().map(|part| part.records.bytes.len()).sum())
@@ -142,18 +146,5 @@ impl Pacing {
         }
         self.narrow_until_us = mono_us + ACTIVE_US;
         if bytes <= small_write::BYTES_MAX { Class::Small } else { Class::Ordinary }
-    }
-}
-
-impl<T: Copy> Log<T> {
-    /// How many rows a step of maintenance should write now.
-    #[must_use]
-    pub fn step_rows(&self) -> u32 {
-        self.pacing.step_rows(self.mono_us)
-    }
-
-    /// Gives small steps this size, for tests.
-    pub fn set_small_step_rows(&mut self, rows: usize) {
-        self.pacing.fixed_rows = Some(rows);
     }
 }

@@ -17,8 +17,12 @@ use std::{
 
 use super::direct::{GATHER_US, Route};
 use crate::{
-    Log, News,
-    ops::operations::{OpKey, Operations, Wait},
+    News,
+    core::Core,
+    ops::{
+        feature::Feature,
+        operations::{OpKey, Operations, Wait},
+    },
     rows::table::{GroupSlot, PartitionSlot},
 };
 
@@ -148,13 +152,13 @@ impl Turns {
     }
 
     /// Holds back the next write of a shared cursor until this time, and then leaves it to a transaction, if one is named.
-    pub(crate) fn pass<T>(
+    pub(crate) fn pass<F>(
         &mut self,
         row: Row,
         from_us: u64,
         transaction: Option<OpKey>,
         mono_us: u64,
-        ops: &mut Operations<T>,
+        ops: &mut Operations<F>,
     ) {
         if self.pauses.get(&row).is_some_and(|pause| pause.reason != Reason::OtherBroker) {
             self.end_pause(row, ops);
@@ -167,12 +171,12 @@ impl Turns {
     }
 
     /// Frees the cursors that a finished transaction has not used.
-    pub(crate) fn end_reservations<T>(&mut self, key: OpKey, ops: &mut Operations<T>) {
+    pub(crate) fn end_reservations<F>(&mut self, key: OpKey, ops: &mut Operations<F>) {
         let own = self.pauses.iter().filter(|(_, pause)| pause.reason == Reason::Reserved(key));
         Vec::from_iter(own.map(|(&row, _)| row)).into_iter().for_each(|row| self.end_pause(row, ops));
     }
 
-    pub(crate) fn end_due_pauses<T>(&mut self, mono_us: u64, ops: &mut Operations<T>) {
+    pub(crate) fn end_due_pauses<F>(&mut self, mono_us: u64, ops: &mut Operations<F>) {
         while let Some(&(_, row)) = self.ends.first().filter(|(until_us, _)| *until_us <= mono_us) {
             let reason = self.pauses[&row].reason;
             self.end_pause(row, ops);
@@ -182,13 +186,13 @@ impl Turns {
         }
     }
 
-    fn end_pause<T>(&mut self, row: Row, ops: &mut Operations<T>) {
+    fn end_pause<F>(&mut self, row: Row, ops: &mut Operations<F>) {
         self.end(row);
         ops.wake(&Wait::Turn(row));
     }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Makes an operation wait while a row is paused, unless the write has lost so often that the turn is its own. Returns
     /// whether it has to.
     pub(crate) fn await_turn(&mut self, key: OpKey, row: Row) -> bool {

@@ -99,9 +99,9 @@ fn a_waiting_pop_gets_what_a_seek_makes_available() {
         node.take(waits_at);
         let waiting = node.start(waits_at, pop(60_000, true));
         assert!(node.answer(waiting).is_none());
-        node.brokers[0].take_news();
+        node.brokers[0].reports_mut().take_news();
         move_back(&mut node, 0);
-        let news = node.brokers[0].take_news();
+        let news = node.brokers[0].reports_mut().take_news();
         assert!(news.contains(&News::Configured { tenant: TENANT, queue: "q".into() }), "{news:?}");
         node.brokers[1].on_peer_hint(PeerHint::Changed, [(Some(TENANT), "q".into())], node.now_us);
         node.run_until_idle();

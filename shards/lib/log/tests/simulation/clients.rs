@@ -367,9 +367,9 @@ impl World {
                 broker.log.check_invariants();
             }
             broker.jobs.extend(work.into_iter().map(|(id, work)| Job { id, work, outcome: None }));
-            assert!(broker.log.take_corrupt_segments().is_empty());
+            assert!(broker.log.reports_mut().take_corrupt_segments().is_empty());
             assert!(
-                broker.log.take_lost_partitions().is_empty() || self.loses,
+                broker.log.reports_mut().take_lost_partitions().is_empty() || self.loses,
                 "no existing message is reported as lost"
             );
             for (token, answer) in broker.log.take_answers() {

@@ -254,8 +254,8 @@ impl Cluster {
         }
         log.turn(self.now_us);
         log.check_invariants();
-        assert!(log.take_lost_partitions().is_empty() || self.store.cache.lost_commits > 0);
-        assert!(log.take_corrupt_segments().is_empty());
+        assert!(log.reports_mut().take_lost_partitions().is_empty() || self.store.cache.lost_commits > 0);
+        assert!(log.reports_mut().take_corrupt_segments().is_empty());
         jobs.extend(log.take_work().into_iter().map(|(id, work)| Job { id, work, outcome: None }));
         log.take_answers()
     }

@@ -26,7 +26,9 @@ fn a_group_stops_at_a_damaged_segment_until_it_is_moved_to_the_reported_offset()
         let mut node = with_damage(damage);
         assert_eq!(payload(&node.take(1)), "a");
         assert!((0..3).all(|_| node.take(1).runs.is_empty()));
-        let [(_, report)] = &node.brokers[1].take_corrupt_segments()[..] else { panic!("it is reported once") };
+        let [(_, report)] = &node.brokers[1].reports_mut().take_corrupt_segments()[..] else {
+            panic!("it is reported once")
+        };
         assert_eq!((&*report.queue, &*report.partition, report.offsets.clone()), ("q", "p", 1..3));
         let action = GroupAction::Seek { partition: Some("p".into()), to: SeekTarget::Offset(report.offsets.end) };
         let change = GroupChange { tenant: TENANT, group: QUEUE_MODE.into(), queue: Some("q".into()), action };

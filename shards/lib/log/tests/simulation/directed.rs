@@ -375,7 +375,7 @@ fn a_log_continues_where_the_store_ends_after_a_loss() {
     }
     node.lose(1);
     assert_eq!(offset(&node.push(0, &["d"])), 1);
-    assert_eq!(node.brokers[0].take_lost_partitions().len(), 1);
+    assert_eq!(node.brokers[0].reports_mut().take_lost_partitions().len(), 1);
     assert_eq!(offset(&node.push(0, &["c"])), 2, "its id was lost with it");
 }
 
@@ -403,7 +403,7 @@ fn lost_messages_are_queued_again_and_those_that_exist_are_duplicates() {
         }
         known.sort_unstable();
         assert_eq!((queued, known), (vec![2, 3], vec![0, 1]));
-        assert_eq!(node.brokers[0].take_lost_partitions().len(), 1, "it is logged once");
+        assert_eq!(node.brokers[0].reports_mut().take_lost_partitions().len(), 1, "it is logged once");
     }
 }
 
@@ -780,7 +780,7 @@ fn a_pop_that_was_cancelled_before_it_was_parked_takes_nothing() {
 
 /// Delivers one broker's news to another.
 pub fn tell(node: &mut Node, from: usize, to: usize) -> Vec<News> {
-    let news = node.brokers[from].take_news();
+    let news = node.brokers[from].reports_mut().take_news();
     for news in &news {
         mesh::deliver(news.clone(), &mut node.brokers[to], node.now_us);
     }
@@ -930,12 +930,12 @@ fn the_first_pop_of_a_new_group_is_told_how_many_messages_it_skips() {
     let queue = || Scope::Queue("q".into());
     assert_eq!(skipped(&node.ask(1, pop_as_new(queue(), 0))), 4);
     let reported = Skipped { tenant: TENANT, queue: "q".into(), group: "new".into(), messages: 4 };
-    assert_eq!(node.brokers[1].take_skipped(), [reported]);
+    assert_eq!(node.brokers[1].reports_mut().take_skipped(), [reported]);
     node.brokers.push(Node::new(1).brokers.remove(0));
     for broker in 0..3 {
         node.now_us += 1000;
         assert_eq!(skipped(&node.ask(broker, pop_as_new(queue(), 0))), 0, "broker {broker}");
-        assert_eq!(node.brokers[broker].take_skipped(), []);
+        assert_eq!(node.brokers[broker].reports_mut().take_skipped(), []);
     }
 }
 
@@ -945,7 +945,7 @@ fn a_waiting_pop_is_told_what_its_group_skips_when_it_is_answered() {
     node.push(0, &["a", "b"]);
     node.now_us += 1000;
     let waiting = node.start(0, pop_as_new(Scope::Queue("q".into()), 60_000));
-    assert_eq!(node.brokers[0].take_skipped().len(), 1, "it is logged at once");
+    assert_eq!(node.brokers[0].reports_mut().take_skipped().len(), 1, "it is logged at once");
     node.now_us += 1000;
     node.push(0, &["c"]);
     let Some(Answer::Popped(popped)) = node.answer(waiting) else { panic!("an answer") };
@@ -1052,7 +1052,7 @@ fn a_refused_name_fails_only_its_own_request() {
 fn the_first_delivery_to_each_group_is_measured_and_a_replay_is_not() {
     let mut node = Node::new(1);
     let measured = |node: &Node| {
-        let times = node.brokers[0].delivery_times();
+        let times = node.brokers[0].reports().delivery_times();
         (times.count(), times.sum_us())
     };
     node.push(0, &["a"]);
@@ -1086,10 +1086,10 @@ fn a_delivery_is_measured_from_the_arrival_of_each_push_at_this_broker() {
     node.release();
     let Request::Pop(request) = pop(0, true) else { unreachable!("a pop") };
     node.ask(0, Request::Pop(PopRequest { batch: 2, ..request }));
-    let times = node.brokers[0].delivery_times();
+    let times = node.brokers[0].reports().delivery_times();
     assert_eq!((times.count(), times.sum_us()), (2, 2_500 + 500));
     node.now_us += 100;
     node.take(1);
-    let times = node.brokers[1].delivery_times();
+    let times = node.brokers[1].reports().delivery_times();
     assert_eq!((times.count(), times.sum_us()), (1, 100), "the other broker only knows the timestamp");
 }

@@ -27,7 +27,7 @@ impl Mesh {
 
     /// Takes the news of the broker `at`, and delivers some of that for it. Returns whether there was any.
     pub fn exchange(&mut self, at: usize, brokers: usize, log: &mut Log<u64>, mono_us: u64) -> bool {
-        for news in log.take_news() {
+        for news in log.reports_mut().take_news() {
             let others = (0..brokers).filter(|&to| to != at && self.random.chance(70));
             self.under_way.extend(others.map(|to| (to, news.clone())));
         }

@@ -200,7 +200,7 @@ fn a_pop_begins_at_a_start_inside_a_segment_at_either_broker() {
         let mut node = Node::new(2);
         node.push(1, &["a", "b", "c", "d"]);
         node.take(1);
-        node.brokers[0].take_news();
+        node.brokers[0].reports_mut().take_news();
         delete_below(&mut node, deletes_at, 3);
         tell(&mut node, 0, 1);
         assert_eq!(payload(&node.take(1)), "d");

@@ -36,13 +36,13 @@ fn with_topic() -> Node {
     let mut node = Node::new(2);
     let patch = Box::new(OptionsPatch { max_wait_s: Change::Set(1), ..OptionsPatch::default() });
     node.ask(0, Request::Configure { tenant: TENANT, queue: "q".into(), patch });
-    node.brokers[0].take_news();
+    node.brokers[0].reports_mut().take_news();
     node.now_us += 1;
     node
 }
 
 fn retain_at_first_broker(node: &mut Node) {
-    node.brokers[0].take_news();
+    node.brokers[0].reports_mut().take_news();
     node.brokers[0].set_retention_interval(1, node.now_us);
     node.now_us += 1;
     node.run_until_idle();

@@ -53,7 +53,7 @@ pub fn run(
                 assert!(!matches!(answer, Answer::Failed(_)), "{answer:?}");
                 later.push((1 + random.below(4) as u64, Event::Client(client as usize, Some(answer.into()))));
             }
-            for news in log.take_news() {
+            for news in log.reports_mut().take_news() {
                 (0..brokers)
                     .filter(|&to| to != at)
                     .for_each(|to| mesh::deliver(news.clone(), &mut node.brokers[to], now_us));

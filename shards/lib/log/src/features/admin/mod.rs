@@ -7,86 +7,86 @@ use std::sync::Arc;
 use queen_model::{
     kafka::transactions::TransactionOutcome,
     request::Answer,
-    store::{Admin, AdminOutcome, Work},
+    store::{Admin, AdminOutcome},
 };
 
+use self::groups::group_step_done;
+use super::{Core, Features, op::FeatureOp};
 use crate::{
-    Log, News, StepResult,
-    ops::{jobs::Job, kind::Kind, operations::OpKey},
+    News,
+    ops::operations::{OpKey, StepResult},
     rows::{resolve::Resolution, table::QueueSlot},
 };
 
-impl<T: Copy> Log<T> {
-    pub(crate) fn start_admin(&mut self, key: OpKey, admin: Admin) -> StepResult {
-        self.start(Job::Admin(key), Work::Admin(admin));
-        StepResult::Pending
-    }
-
-    pub(crate) fn answer_with_row(&self, queue: Resolution<QueueSlot>) -> StepResult {
-        match queue {
-            Resolution::Found(queue) => StepResult::Answer(Answer::Queue(Some(self.cache[queue].row.clone().into()))),
-            Resolution::Pending => StepResult::Pending,
-            Resolution::Absent => StepResult::Answer(Answer::Queue(None)),
-        }
-    }
-
-    pub(crate) fn admin_done(&mut self, key: OpKey, done: AdminOutcome) {
+impl Features {
+    pub(crate) fn admin_done(&mut self, core: &mut Core, key: OpKey, done: AdminOutcome) {
         match done {
             AdminOutcome::Configured(row, groups) => {
-                self.reports.add_created_or_deleted(row.id);
-                self.reports.meters().configured(&row, self.mono_us);
-                let queue = self.put_queue(&row, groups);
+                core.reports.add_created_or_deleted(row.id);
+                core.reports.meters().configured(&row, core.mono_us);
+                let queue = core.put_queue(&row, groups);
                 // A new window buffer or delay changes when candidates become ready.
-                self.evaluate_queue(queue);
-                self.waitlists.wake_awaiting_creation(&mut self.ops);
-                self.retention.queue_configured(&row, self.mono_us);
-                self.tell(News::Configured { tenant: row.tenant, queue: Arc::clone(&row.name) });
-                self.finish(key, Answer::Configured(row));
+                core.evaluate_queue(queue);
+                core.waitlists.wake_awaiting_creation(&mut core.ops);
+                self.retention.queue_configured(&row, core.mono_us);
+                core.tell(News::Configured { tenant: row.tenant, queue: Arc::clone(&row.name) });
+                core.finish(key, Answer::Configured(row));
             }
-            AdminOutcome::Outdated => self.finish(key, Answer::Topic(None)),
+            AdminOutcome::Outdated => core.finish(key, Answer::Topic(None)),
             AdminOutcome::TimersRemoved => {
-                self.timers.changed(self.mono_us);
-                self.go_on_deleting(key);
+                self.timers.changed(core.mono_us);
+                core.continue_with_new_timeout(key);
             }
             AdminOutcome::Deleted(id) => {
-                self.timers.changed(self.mono_us);
-                if let Some(Kind::Admin(Admin::Delete { tenant, name })) = self.ops.get(key).map(|op| &op.kind) {
-                    self.reports.meters().deleted(&(*tenant, Arc::clone(name)));
+                self.timers.changed(core.mono_us);
+                if let Some(FeatureOp::Admin(Admin::Delete { tenant, name })) = core.ops.feature(key) {
+                    core.reports.meters().deleted(&(*tenant, Arc::clone(name)));
                     let news = News::Deleted { tenant: *tenant, queue: Arc::clone(name) };
-                    self.tell(news);
+                    core.tell(news);
                 }
                 if let Some(id) = id {
-                    self.reports.add_created_or_deleted(id);
-                    self.reports.damaged_mut().forget_queue(id);
+                    core.reports.add_created_or_deleted(id);
+                    core.reports.damaged_mut().forget_queue(id);
                 }
-                if let Some(queue) = id.and_then(|id| self.cache.queue_by_id(id)) {
-                    self.forget_queue(queue);
+                if let Some(queue) = id.and_then(|id| core.cache.queue_by_id(id)) {
+                    core.forget_queue(queue);
                 }
-                self.finish(key, Answer::Deleted(id.is_some()));
+                core.finish(key, Answer::Deleted(id.is_some()));
             }
-            AdminOutcome::Extended { now_us, cursors } => self.runs_extended(key, now_us, cursors),
-            AdminOutcome::Group(step) => self.group_step_done(key, step),
-            AdminOutcome::KafkaGroups(outcome) => self.group_job_done(key, outcome),
-            AdminOutcome::KafkaTransactions(TransactionOutcome::Page(page)) => self.transactions_listed(key, page),
+
+            AdminOutcome::Group(step) => group_step_done(core, key, step),
+            AdminOutcome::KafkaGroups(outcome) => self.group_job_done(core, key, outcome),
+            AdminOutcome::KafkaTransactions(TransactionOutcome::Page(page)) => {
+                self.kafka_transactions.transactions_listed(core, key, page)
+            }
             AdminOutcome::Traced => {
-                if let Some(Kind::Admin(Admin::Trace(new))) = self.ops.get(key).map(|op| &op.kind) {
+                if let Some(FeatureOp::Admin(Admin::Trace(new))) = core.ops.feature(key) {
                     let id = new.id;
-                    self.finish(key, Answer::Traced(id));
+                    core.finish(key, Answer::Traced(id));
                 }
             }
             AdminOutcome::RecordsDeleted(queue, starts, jumps) => {
-                self.measure_jumps(jumps, None);
-                self.records_deleted(key, &queue, starts);
+                core.measure_jumps(jumps, None);
+                self.retention.records_deleted(core, key, &queue, starts);
             }
-            AdminOutcome::Retained { .. }
+            AdminOutcome::Extended { .. }
+            | AdminOutcome::Retained { .. }
             | AdminOutcome::Trimmed(_)
             | AdminOutcome::Reclaimed { .. }
             | AdminOutcome::Pruned { .. }
             | AdminOutcome::EpochsBegun(_)
             | AdminOutcome::KafkaTransactions(_)
             | AdminOutcome::QueueModeNoted => {
-                panic!("a client's operation was answered with an outcome of the log's own work")
+                panic!("a client's operation was answered with an outcome of other work")
             }
         }
+    }
+}
+
+pub(crate) fn answer_with_row(queue: Resolution<QueueSlot>, core: &Core) -> StepResult {
+    match queue {
+        Resolution::Found(queue) => StepResult::Answer(Answer::Queue(Some(core.cache[queue].row.clone().into()))),
+        Resolution::Pending => StepResult::Pending,
+        Resolution::Absent => StepResult::Answer(Answer::Queue(None)),
     }
 }

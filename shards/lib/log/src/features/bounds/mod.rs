@@ -14,24 +14,23 @@ use queen_model::{
     groups::ChangedGroup,
     id::QueueId,
     kafka::groups::GroupJob,
-    request::{Answer, Failure, PushPart, PushRequest},
+    request::{Answer, Failure, PushPart},
     store::{Admin, Load, StoreFailure, Work},
 };
 
-use self::counts::Begun;
+use self::counts::{Begun, Bounds};
+use super::{
+    Core,
+    op::{FeatureJob, FeatureOp},
+};
 use crate::{
-    Log, StepResult,
     appends::push::PartCheck,
     meter::{HashSet, tick},
     ops::{
-        jobs::Job,
-        kind::Kind,
-        operations::{OpKey, Wait},
+        kind::{Kind, PushOp},
+        operations::{OpKey, StepResult, Wait},
     },
-    rows::{
-        resolve::Resolution,
-        table::{PartitionSlot, QueueSlot},
-    },
+    rows::{resolve::Resolution, table::QueueSlot},
 };
 
 /// The partitions in a page of a count. Other reads wait for it.
@@ -48,24 +47,18 @@ pub(crate) enum Verdict {
     Unknown,
 }
 
-impl<T: Copy> Log<T> {
-    /// Puts `retryDelay`, `maxSize` and `priority` in force.
-    pub fn enable_job_options(&mut self) {
-        self.has_job_options = true;
-    }
-
-    /// The `maxSize` that is in force for a queue.
-    pub(crate) fn bound_of(&self, queue: QueueSlot) -> Option<u64> {
-        u64::try_from(self.cache[queue].row.options.max_size).ok().filter(|&max| max > 0 && self.has_job_options)
-    }
-
+impl Bounds {
     /// Admits all of a push or none. Returns `None` if it may go on.
-    pub(crate) fn check_bounds(&mut self, key: OpKey, push: &PushRequest) -> Option<StepResult> {
+    pub(crate) fn check_bounds(&mut self, core: &mut Core, key: OpKey, op: &mut PushOp) -> Option<StepResult> {
+        if op.is_admitted || !core.has_job_options {
+            return None;
+        }
+        let push = &op.request;
         let (mut bounded, mut is_pending) = (BTreeMap::<_, Vec<_>>::new(), false);
         for part in push.parts.iter().inspect(|_| tick()) {
-            match self.resolve_queue(key, push.tenant, &part.queue, false) {
-                Resolution::Found(queue) if self.bound_of(queue).is_some() => {
-                    if part.queue_id.is_none_or(|id| id == self.cache[queue].row.id) {
+            match core.resolve_queue(key, push.tenant, &part.queue, false) {
+                Resolution::Found(queue) if bound_of(core, queue).is_some() => {
+                    if part.queue_id.is_none_or(|id| id == core.cache[queue].row.id) {
                         bounded.entry(queue).or_default().push(part);
                     }
                 }
@@ -79,153 +72,156 @@ impl<T: Copy> Log<T> {
         let mut admitted = Vec::with_capacity(bounded.len());
         for (queue, parts) in bounded {
             let mut messages = parts.iter().map(|part| part.records.len() as u64).sum();
-            let mut verdict = self.judge_room(key, queue, messages, 0);
+            let mut verdict = self.judge_room(core, key, queue, messages, 0);
             if matches!(verdict, Verdict::Full(_)) {
                 // All parts ask for what they lack, so that it is read at once.
-                let counts: Vec<_> = parts.iter().map(|part| self.count_new(key, queue, part)).collect();
+                let counts: Vec<_> = parts.iter().map(|part| count_new(core, key, queue, part)).collect();
                 let Some(new) = counts.into_iter().sum() else { return Some(StepResult::Pending) };
-                (messages, verdict) = (new, self.judge_room(key, queue, new, 0));
+                (messages, verdict) = (new, self.judge_room(core, key, queue, new, 0));
             }
             match verdict {
-                Verdict::Fits => admitted.push((self.cache[queue].row.id, messages)),
-                Verdict::Full(failure) => return Some(self.refuse_as_full(queue, failure)),
-                Verdict::Unknown => return Some(self.await_count(key, queue)),
+                Verdict::Fits => admitted.push((core.cache[queue].row.id, messages)),
+                Verdict::Full(failure) => return Some(refuse_as_full(core, queue, failure)),
+                Verdict::Unknown => return Some(self.await_count(core, key, queue)),
             }
         }
-        self.bounds.admit(key, admitted);
+        self.admit(key, admitted);
+        op.is_admitted = true;
         None
     }
 
-    /// How many messages of a part are no duplicates. `None` while the store is asked. It creates nothing.
-    fn count_new(&mut self, key: OpKey, queue: QueueSlot, part: &PushPart) -> Option<u64> {
-        let PushPart { records, batches, .. } = part;
-        if records.hashes.iter().all(|&hash| hash == 0) && batches.iter().all(|batch| batch.producer.is_none()) {
-            return Some(records.len() as u64);
-        }
-        let known = match self.resolve_pushed(key, queue, &part.partition, false) {
-            Resolution::Pending => return None,
-            Resolution::Absent => vec![None; records.len()],
-            Resolution::Found(partition) => {
-                let PartCheck::Ready(_, known) = self.check_ids(key, partition, records) else { return None };
-                // Another broker may have stored them.
-                if !self.is_confirmed(key, partition) {
-                    return None;
-                }
-                if !batches.is_empty() {
-                    return Some(self.count_new_in_batches(partition, batches, &known));
-                }
-                known
-            }
-        };
-        let mut seen = HashSet::default();
-        let unknown = records.hashes.iter().zip(known).filter(|(_, original)| original.is_none());
-        Some(unknown.filter(|&(&hash, _)| hash == 0 || seen.insert(hash)).count() as u64)
-    }
-
     /// Answers whether a queue has room for messages of Kafka's producers.
-    pub(crate) fn step_room(&mut self, key: OpKey, tenant: TenantId, arrival: &Arrival) -> StepResult {
-        let queue = match self.resolve_queue(key, tenant, &arrival.queue, false) {
+    pub(crate) fn step_room(&mut self, core: &mut Core, key: OpKey, tenant: TenantId, arrival: &Arrival) -> StepResult {
+        let queue = match core.resolve_queue(key, tenant, &arrival.queue, false) {
             Resolution::Pending => return StepResult::Pending,
             Resolution::Absent => return StepResult::Answer(Answer::Room),
             Resolution::Found(queue) => queue,
         };
-        let exempt = if arrival.is_transactional { self.bounds.unstable(self.cache[queue].row.id) } else { 0 };
-        match self.judge_room_without(key, queue, arrival.messages, exempt) {
+        let exempt = if arrival.is_transactional { self.unstable(core.cache[queue].row.id) } else { 0 };
+        match self.judge_room_without(core, key, queue, arrival.messages, exempt) {
             Verdict::Fits => StepResult::Answer(Answer::Room),
-            Verdict::Full(failure) => self.refuse_as_full(queue, failure),
-            Verdict::Unknown => self.await_count(key, queue),
+            Verdict::Full(failure) => refuse_as_full(core, queue, failure),
+            Verdict::Unknown => self.await_count(core, key, queue),
         }
     }
 
     /// Whether a queue takes new messages from an operation that completes `freed` of its pending ones. What adds nothing
     /// always fits.
-    pub(crate) fn judge_room(&mut self, key: OpKey, queue: QueueSlot, new: u64, freed: u64) -> Verdict {
-        if new <= freed { Verdict::Fits } else { self.judge_room_without(key, queue, new, freed) }
+    pub(crate) fn judge_room(
+        &mut self,
+        core: &mut Core,
+        key: OpKey,
+        queue: QueueSlot,
+        new: u64,
+        freed: u64,
+    ) -> Verdict {
+        if new <= freed { Verdict::Fits } else { self.judge_room_without(core, key, queue, new, freed) }
     }
 
     /// Whether a queue takes new messages if `exempt` of its pending ones do not count. Any number fits if none is left.
-    fn judge_room_without(&mut self, key: OpKey, queue: QueueSlot, new: u64, exempt: u64) -> Verdict {
-        let Some(max_size) = self.bound_of(queue) else { return Verdict::Fits };
-        let (row, op) = (&self.cache[queue].row, &self.ops[key]);
-        let Some(estimate) = self.bounds.estimate(row.id, op.last_job_before, self.mono_us) else {
+    fn judge_room_without(&mut self, core: &mut Core, key: OpKey, queue: QueueSlot, new: u64, exempt: u64) -> Verdict {
+        let Some(max_size) = bound_of(core, queue) else { return Verdict::Fits };
+        let (row, op) = (&core.cache[queue].row, &core.ops[key]);
+        let Some(estimate) = self.estimate(row.id, op.last_job_before, core.mono_us) else {
             return Verdict::Unknown;
         };
-        let must_decide = estimate.is_fresh && op.due_us + DOUBT_US <= self.mono_us + self.config.timeout_us;
+        let must_decide = estimate.is_fresh && op.due_us + DOUBT_US <= core.mono_us + core.config.timeout_us;
         let fits = |pending: u64| pending <= exempt || pending - exempt + new <= max_size;
         if fits(estimate.most) {
-            let is_first = self.ops.waiters(&Wait::Count(row.id)).iter().all(|other| other.serial() >= key.serial());
+            let is_first = core.ops.waiters(&Wait::Count(row.id)).iter().all(|other| other.serial() >= key.serial());
             if is_first || must_decide { Verdict::Fits } else { Verdict::Unknown }
         } else if must_decide || estimate.is_fresh && !fits(estimate.counted) {
             let pending = if fits(estimate.counted) { estimate.most } else { estimate.counted };
-            let full = FullQueue {
-                queue: Arc::clone(&row.name),
-                max_size,
-                pending,
-                slowest: self.bounds.slowest_group(row.id),
-            };
+            let full =
+                FullQueue { queue: Arc::clone(&row.name), max_size, pending, slowest: self.slowest_group(row.id) };
             Verdict::Full(Failure::QueueFull(Box::new(full)))
         } else {
             Verdict::Unknown
         }
     }
 
-    pub(crate) fn refuse_as_full(&mut self, queue: QueueSlot, failure: Failure) -> StepResult {
-        self.reports.meters().refused(&self.cache[queue].row, self.mono_us);
-        failure.into()
-    }
-
-    pub(crate) fn await_count(&mut self, key: OpKey, queue: QueueSlot) -> StepResult {
-        let id = self.cache[queue].row.id;
-        self.bounds.want_count(id, self.mono_us);
-        self.ops.wait(key, Wait::Count(id));
+    pub(crate) fn await_count(&mut self, core: &mut Core, key: OpKey, queue: QueueSlot) -> StepResult {
+        let id = core.cache[queue].row.id;
+        self.want_count(id, core.mono_us);
+        core.ops.wait(key, Wait::Count(id));
         StepResult::Pending
     }
 
-    /// Notes that more may be pending in a partition than was counted.
-    pub(crate) fn outdate_count(&mut self, partition: PartitionSlot) {
-        let (queue, number) = (self.cache.queue_of(partition).row.id, self.cache[partition].number);
-        self.bounds.outdate(queue, Some(&[number]), self.jobs.last());
-    }
-
     /// Notes in which partitions an operation has changed a group, if it is a commit of Kafka's offsets.
-    pub(crate) fn note_committed_offsets(&mut self, key: OpKey, changed: &ChangedGroup) {
-        if let Some(Kind::Admin(Admin::KafkaGroups(job))) = self.ops.get(key).map(|op| &op.kind)
+    pub(crate) fn note_committed_offsets(&mut self, core: &Core, key: OpKey, changed: &ChangedGroup) {
+        if let Some(Kind::Feature(FeatureOp::Admin(Admin::KafkaGroups(job)))) = core.ops.get(key).map(|op| &op.kind)
             && let GroupJob::Write(write) = &**job
-            && self.cache.queue_by_id(changed.queue).and_then(|queue| self.bound_of(queue)).is_some()
+            && core.cache.queue_by_id(changed.queue).and_then(|queue| bound_of(core, queue)).is_some()
         {
             let ids = write.offsets.iter().filter(|it| it.queue == changed.queue).filter_map(|it| it.partition);
             let numbers: Option<Vec<_>> =
-                ids.map(|id| Some(self.cache[self.cache.partition_by_id(id)?].number)).collect();
-            self.bounds.note_group_change(changed, numbers.as_deref(), self.jobs.last());
+                ids.map(|id| Some(core.cache[core.cache.partition_by_id(id)?].number)).collect();
+            self.note_group_change(changed, numbers.as_deref(), core.jobs.last());
         }
     }
 
     /// Begins the counts that are due.
-    pub(crate) fn emit_counts(&mut self) {
-        let intervals_us = self.config.refresh_intervals_us;
-        self.bounds.count_consumed(self.mono_us);
-        while let Some(begun) = self.bounds.begin_count(self.jobs.last() + 1, intervals_us.is_some(), self.mono_us) {
+    pub(crate) fn emit_counts(&mut self, core: &mut Core) {
+        let intervals_us = core.config.refresh_intervals_us;
+        self.count_consumed(core.mono_us);
+        while let Some(begun) = self.begin_count(core.jobs.last() + 1, intervals_us.is_some(), core.mono_us) {
             match begun {
-                Begun::NeedsRefresh => self.refresh.request(intervals_us),
-                Begun::Reads(queue, span) => self.read_pending(queue, span),
+                Begun::NeedsRefresh => core.refresh.request(intervals_us),
+                Begun::Reads(queue, span) => read_pending(core, queue, span),
             }
         }
     }
 
-    fn read_pending(&mut self, queue: QueueId, span: Span) {
-        self.start(Job::Count(queue), Work::Load(Load::Pending { queue, span, limit: PAGE_PARTITIONS }));
-    }
-
-    pub(crate) fn pending_read(&mut self, queue: QueueId, page: PendingPage) {
-        if let Some(span) = self.bounds.add_page(queue, page) {
-            return self.read_pending(queue, span);
+    pub(crate) fn pending_read(&mut self, core: &mut Core, queue: QueueId, page: PendingPage) {
+        if let Some(span) = self.add_page(queue, page) {
+            return read_pending(core, queue, span);
         }
-        self.bounds.end_count(queue, true, self.mono_us);
-        self.ops.wake(&Wait::Count(queue));
+        self.end_count(queue, true, core.mono_us);
+        core.ops.wake(&Wait::Count(queue));
     }
 
-    pub(crate) fn count_failed(&mut self, queue: QueueId, failure: &StoreFailure) {
-        self.bounds.end_count(queue, false, self.mono_us);
-        self.fail_all(&Wait::Count(queue), failure);
+    pub(crate) fn count_failed(&mut self, core: &mut Core, queue: QueueId, failure: &StoreFailure) {
+        self.end_count(queue, false, core.mono_us);
+        core.fail_all(&Wait::Count(queue), failure);
     }
+}
+
+/// The `maxSize` that is in force for a queue.
+pub(crate) fn bound_of(core: &Core, queue: QueueSlot) -> Option<u64> {
+    u64::try_from(core.cache[queue].row.options.max_size).ok().filter(|&max| max > 0 && core.has_job_options)
+}
+
+/// How many messages of a part are no duplicates. `None` while the store is asked. It creates nothing.
+fn count_new(core: &mut Core, key: OpKey, queue: QueueSlot, part: &PushPart) -> Option<u64> {
+    let PushPart { records, batches, .. } = part;
+    if records.hashes.iter().all(|&hash| hash == 0) && batches.iter().all(|batch| batch.producer.is_none()) {
+        return Some(records.len() as u64);
+    }
+    let known = match core.resolve_pushed(key, queue, &part.partition, false) {
+        Resolution::Pending => return None,
+        Resolution::Absent => vec![None; records.len()],
+        Resolution::Found(partition) => {
+            let PartCheck::Ready(_, known) = core.check_ids(key, partition, records) else { return None };
+            // Another broker may have stored them.
+            if !core.is_confirmed(key, partition) {
+                return None;
+            }
+            if !batches.is_empty() {
+                return Some(core.count_new_in_batches(partition, batches, &known));
+            }
+            known
+        }
+    };
+    let mut seen = HashSet::default();
+    let unknown = records.hashes.iter().zip(known).filter(|(_, original)| original.is_none());
+    Some(unknown.filter(|&(&hash, _)| hash == 0 || seen.insert(hash)).count() as u64)
+}
+
+pub(crate) fn refuse_as_full(core: &mut Core, queue: QueueSlot, failure: Failure) -> StepResult {
+    core.reports.meters().refused(&core.cache[queue].row, core.mono_us);
+    failure.into()
+}
+
+fn read_pending(core: &mut Core, queue: QueueId, span: Span) {
+    core.start_feature_job(FeatureJob::Count(queue), Work::Load(Load::Pending { queue, span, limit: PAGE_PARTITIONS }));
 }

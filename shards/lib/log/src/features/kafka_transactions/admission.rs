@@ -15,13 +15,13 @@ use queen_model::kafka::{
     },
 };
 
-use super::rows::Access;
+use super::{KafkaTransactions, prefetch::prefetch_for_first_batches, rows::Access};
 use crate::{
-    Log,
     appends::{
         produce::{BatchState, ProduceOp},
         senders::Sender,
     },
+    features::Core,
     ops::operations::{OpKey, Wait},
 };
 
@@ -74,12 +74,12 @@ fn add_partitions<'a>(row: &mut TransactionRow, parts: impl Iterator<Item = &'a 
     }
 }
 
-impl<T: Copy> Log<T> {
+impl KafkaTransactions {
     /// Admits or refuses the transactional batches that have no transaction yet, or makes their operation wait.
-    pub(crate) fn admit(&mut self, key: OpKey, produce: &mut ProduceOp) {
+    pub(crate) fn admit(&mut self, core: &mut Core, key: OpKey, produce: &mut ProduceOp) {
         let ProduceOp { request, parts: states, sender: Sender::Transactional(admissions) } = produce else { return };
-        let is_fresh = self.is_row_fresh(key, &admissions.id);
-        let row = self.kafka_transactions.rows.get(&admissions.id).filter(|_| is_fresh || !admissions.needs_fresh_row);
+        let is_fresh = self.is_row_fresh(core, key, &admissions.id);
+        let row = self.rows.get(&admissions.id).filter(|_| is_fresh || !admissions.needs_fresh_row);
         let mut left = Vec::new();
         for (index, part) in request.parts.iter().enumerate() {
             let is_waiting = states[index] == BatchState::Queued && admissions.parts[index].is_none();
@@ -92,21 +92,21 @@ impl<T: Copy> Log<T> {
         }
         if left.is_empty() {
             if !is_fresh && states.contains(&BatchState::Queued) {
-                self.prefetch_row(&admissions.id, &request.parts);
+                self.prefetch_row(core, &admissions.id, &request.parts);
             }
             return;
         }
-        self.prefetch_for_first_batches(key, left.iter().map(|(index, _)| &request.parts[*index]));
+        prefetch_for_first_batches(core, key, left.iter().map(|(index, _)| &request.parts[*index]));
         let id = &admissions.id.clone();
         let to_add = left
             .iter()
             .filter(|(_, admit_decision)| *admit_decision == AdmitDecision::Add)
             .map(|(index, _)| &request.parts[*index]);
-        if self.start_adding(id, to_add) {
-            self.ops.wait(key, Wait::TransactionalId(id.clone()));
+        if self.start_adding(core, id, to_add) {
+            core.ops.wait(key, Wait::TransactionalId(id.clone()));
             return;
         }
-        if self.await_row(key, id, Access::Write) {
+        if self.await_row(core, key, id, Access::Write) {
             return;
         }
         for (index, admit_decision) in left {
@@ -115,18 +115,23 @@ impl<T: Copy> Log<T> {
                 // The row is fresh and free, so only the limit was in the way.
                 AdmitDecision::Add => PartitionError::TransactionBusy,
                 AdmitDecision::Finish | AdmitDecision::Admit(_) => {
-                    self.await_finisher(key, id);
+                    self.await_finisher(core, key, id);
                     continue;
                 }
             };
-            self.refuse_batch(key, produce, index, error);
+            core.refuse_batch(key, produce, index, error);
         }
     }
 
     /// Has the partitions of these batches written to the row. Returns `false` if there are none, or that cannot be
     /// done now.
-    fn start_adding<'a>(&mut self, id: &TransactionalId, parts: impl Iterator<Item = &'a ProducePart>) -> bool {
-        let (rows, mut parts) = (&mut self.kafka_transactions.rows, parts.peekable());
+    fn start_adding<'a>(
+        &mut self,
+        core: &mut Core,
+        id: &TransactionalId,
+        parts: impl Iterator<Item = &'a ProducePart>,
+    ) -> bool {
+        let (rows, mut parts) = (&mut self.rows, parts.peekable());
         if parts.peek().is_none() {
             return false;
         }
@@ -136,11 +141,11 @@ impl<T: Copy> Log<T> {
         }
         let Some(mut row) = rows.get(id).filter(|_| rows.is_free(id)).cloned() else { return false };
         row.begin();
-        if self.exceeds_open_max(id, &row) {
+        if self.exceeds_open_max(core, id, &row) {
             return false;
         }
         add_partitions(&mut row, parts);
-        self.write_row(id, row, None);
+        self.write_row(core, id, row, None);
         true
     }
 }

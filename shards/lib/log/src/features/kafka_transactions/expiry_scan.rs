@@ -16,15 +16,14 @@ use queen_model::{
     store::JobId,
 };
 
-use super::{Task, done, rows::Access};
+use super::{KafkaTransactions, Task, done, rows::Access};
 use crate::{
-    Log, StepResult,
+    features::{Core, op::FeatureOp},
     meter::HashMap,
     ops::{
         kind::Kind,
-        operations::{OpKey, Wait},
+        operations::{OpKey, StepResult, Wait},
     },
-    rows::table::PartitionSlot,
     writes::direct::Route,
 };
 
@@ -141,80 +140,80 @@ impl ExpiryScan {
     }
 }
 
-impl<T: Copy> Log<T> {
-    /// Returns the unfinished Kafka transactions of all brokers. Those of others are as the last expiry scan has found them.
+impl KafkaTransactions {
     #[must_use]
-    pub fn open_transactions(&self, mono_us: u64) -> OpenTransactions {
-        let expiry_scan = &self.kafka_transactions.expiry_scan;
+    pub(crate) fn open(&self, core: &Core, mono_us: u64) -> OpenTransactions {
+        let expiry_scan = &self.expiry_scan;
         let age_us =
-            expiry_scan.started_us.values().min().map_or(0, |started_us| self.clock.now_us(mono_us) - started_us);
+            expiry_scan.started_us.values().min().map_or(0, |started_us| core.clock.now_us(mono_us) - started_us);
         OpenTransactions { count: expiry_scan.counts.values().sum(), oldest_age_us: age_us.max(0).cast_unsigned() }
     }
 
     /// Whether a row would begin a transaction that its tenant has no room for.
-    pub(super) fn exceeds_open_max(&self, id: &TransactionalId, row: &TransactionRow) -> bool {
-        let (rows, expiry_scan) = (&self.kafka_transactions.rows, &self.kafka_transactions.expiry_scan);
+    pub(super) fn exceeds_open_max(&self, core: &Core, id: &TransactionalId, row: &TransactionRow) -> bool {
+        let (rows, expiry_scan) = (&self.rows, &self.expiry_scan);
         let begins = row.state == TransactionState::Open && rows.get(id).is_none_or(|old| old.serial != row.serial);
         let others = expiry_scan.counts.get(&id.tenant).copied().unwrap_or(0);
         let others = others.saturating_sub(u64::from(expiry_scan.started_us.contains_key(id)));
-        begins && others >= self.config.transactions_open_max as u64
+        begins && others >= core.config.transactions_open_max as u64
     }
 
-    /// Notes the last stable offset of a cached partition, which may have changed.
-    pub(crate) fn note_stable_offset(&mut self, slot: PartitionSlot) {
-        let (partition, expiry_scan) = (&self.cache[slot], &mut self.kafka_transactions.expiry_scan);
-        let stable = partition.stable();
-        if stable == partition.next {
-            expiry_scan.held.remove(&partition.id);
-        } else if expiry_scan.held.get(&partition.id).is_none_or(|held| held.stable != stable) {
-            let since_us = self.clock.latest_us(self.mono_us);
-            expiry_scan.held.insert(partition.id, Held { stable, last_job: self.jobs.last(), since_us });
-            expiry_scan.hurry();
-        }
-    }
-
-    /// The same after an append of this broker that began at `base`.
-    pub(crate) fn note_append(&mut self, slot: PartitionSlot, base: u64) {
-        self.note_stable_offset(slot);
-        if self.is_store_shared() && self.cache[slot].stable() < base {
-            let expiry_scan = &mut self.kafka_transactions.expiry_scan;
+    /// Notes the [end of a log](crate::ops::feature::Event::LogEnd).
+    pub(crate) fn note_log_end(
+        &mut self,
+        core: &mut Core,
+        partition: PartitionId,
+        stable: u64,
+        next: u64,
+        own_base: u64,
+    ) {
+        let expiry_scan = &mut self.expiry_scan;
+        if stable < own_base && core.is_store_shared() {
             expiry_scan.schedule(expiry_scan.began_us + APPENDING_INTERVAL_US);
+        }
+        if stable == next {
+            expiry_scan.held.remove(&partition);
+        } else if expiry_scan.held.get(&partition).is_none_or(|held| held.stable != stable) {
+            let since_us = core.clock.latest_us(core.mono_us);
+            expiry_scan.held.insert(partition, Held { stable, last_job: core.jobs.last(), since_us });
+            expiry_scan.hurry();
         }
     }
 
     pub(super) fn expiry_scan_done(
         &mut self,
+        core: &mut Core,
         now_us: i64,
         counts: Vec<(TenantId, u64)>,
         oldest_started_us: Option<i64>,
         first_due: &[(TransactionalId, i64)],
     ) {
         self.recount(counts, oldest_started_us.unwrap_or(now_us), first_due);
-        let part = &self.kafka_transactions;
+        let part = &self;
         let (due, later) = first_due.split_at(first_due.partition_point(|(_, due_us)| *due_us <= now_us));
         let due = due.iter().filter(|(id, _)| !part.finishers.has(id) && !part.rows.is_unsaved(id));
         let mut tasks: Vec<_> = due.map(|(id, _)| Task::Settle(id.clone(), now_us)).collect();
-        tasks.extend(self.find_suspects(oldest_started_us.unwrap_or(i64::MAX)).into_iter().map(Task::Sweep));
-        for task in tasks.into_iter().take(OWN_OPS_MAX.saturating_sub(self.ops.own())) {
-            self.spawn(Kind::KafkaTransaction(Box::new(task)));
+        tasks.extend(self.find_suspects(core, oldest_started_us.unwrap_or(i64::MAX)).into_iter().map(Task::Sweep));
+        for task in tasks.into_iter().take(OWN_OPS_MAX.saturating_sub(core.ops.own())) {
+            core.spawn(Kind::Feature(FeatureOp::KafkaTransaction(Box::new(task))));
         }
-        let is_shared = self.is_store_shared();
-        let expiry_scan = &mut self.kafka_transactions.expiry_scan;
+        let is_shared = core.is_store_shared();
+        let expiry_scan = &mut self.expiry_scan;
         expiry_scan.is_in_flight = false;
         if oldest_started_us.is_some() || !expiry_scan.held.is_empty() {
             expiry_scan.hurry();
         }
         if let Some((_, due_us)) = later.first() {
-            expiry_scan.schedule(self.mono_us + due_us.abs_diff(now_us).max(INTERVAL_MIN_US));
+            expiry_scan.schedule(core.mono_us + due_us.abs_diff(now_us).max(INTERVAL_MIN_US));
         }
         if is_shared {
-            expiry_scan.schedule(self.mono_us + IDLE_INTERVAL_US);
+            expiry_scan.schedule(core.mono_us + IDLE_INTERVAL_US);
         }
     }
 
     /// Takes the store's counts, and corrects them for the ids whose rows are newer here.
     fn recount(&mut self, counts: Vec<(TenantId, u64)>, oldest_started_us: i64, listed: &[(TransactionalId, i64)]) {
-        let (rows, expiry_scan) = (&self.kafka_transactions.rows, &mut self.kafka_transactions.expiry_scan);
+        let (rows, expiry_scan) = (&self.rows, &mut self.expiry_scan);
         let listed = listed.iter().map(|(id, _)| (id.clone(), oldest_started_us)).collect();
         let before = mem::replace(&mut expiry_scan.started_us, listed);
         expiry_scan.counts = counts.into_iter().collect();
@@ -228,30 +227,36 @@ impl<T: Copy> Log<T> {
 
     /// The partitions that have been held up since before the oldest unfinished transaction began. Most often, the
     /// cache has only missed the marker of another broker.
-    fn find_suspects(&mut self, finished_before_us: i64) -> Vec<Suspect> {
-        let held = &mut self.kafka_transactions.expiry_scan.held;
-        held.retain(|id, _| self.cache.partition_by_id(*id).is_some());
-        let is_older = |held: &Held| held.last_job < self.jobs.current() && held.since_us < finished_before_us;
+    fn find_suspects(&mut self, core: &mut Core, finished_before_us: i64) -> Vec<Suspect> {
+        let held = &mut self.expiry_scan.held;
+        held.retain(|id, _| core.cache.partition_by_id(*id).is_some());
+        let is_older = |held: &Held| held.last_job < core.jobs.current() && held.since_us < finished_before_us;
         let older = held.iter().filter(|(_, held)| is_older(held));
         older.map(|(&partition, held)| Suspect { partition, stable: held.stable, finished_before_us }).collect()
     }
 
     /// Aborts the transaction of an id if its time was over at `now_us`, or has it finished if it is decided.
-    pub(super) fn settle_transaction(&mut self, key: OpKey, id: &TransactionalId, now_us: i64) -> StepResult {
-        if self.await_row(key, id, Access::Write) {
+    pub(super) fn settle_transaction(
+        &mut self,
+        core: &mut Core,
+        key: OpKey,
+        id: &TransactionalId,
+        now_us: i64,
+    ) -> StepResult {
+        if self.await_row(core, key, id, Access::Write) {
             return StepResult::Pending;
         }
-        let Some(row) = self.kafka_transactions.rows.get(id) else { return done() };
+        let Some(row) = self.rows.get(id) else { return done() };
         if row.state == TransactionState::Open && row.due_us() <= Some(now_us) {
             let mut row = row.clone();
             row.time_out();
-            self.write_row(id, row, None);
+            self.write_row(core, id, row, None);
             // After a conflict, it looks again.
-            self.ops.wait(key, Wait::TransactionalId(id.clone()));
+            core.ops.wait(key, Wait::TransactionalId(id.clone()));
             return StepResult::Pending;
         }
         if row.written_us + GRACE_US <= now_us {
-            self.start_finisher(id);
+            self.start_finisher(core, id);
         }
         done()
     }
@@ -260,23 +265,23 @@ impl<T: Copy> Log<T> {
     ///
     /// If the row has ever had the transaction, all its markers were stored before the expiry scan. So either the store
     /// skips this one, because the cached log end is out of date, or nobody else will end the transaction.
-    pub(super) fn sweep(&mut self, key: OpKey, suspect: &Suspect) -> StepResult {
-        let Some(slot) = self.cache.partition_by_id(suspect.partition) else { return done() };
-        if !self.is_confirmed(key, slot) {
+    pub(super) fn sweep(&mut self, core: &mut Core, key: OpKey, suspect: &Suspect) -> StepResult {
+        let Some(slot) = core.cache.partition_by_id(suspect.partition) else { return done() };
+        if !core.is_confirmed(key, slot) {
             return StepResult::Pending;
         }
-        self.note_stable_offset(slot);
-        if self.cache[slot].stable() != suspect.stable || suspect.stable == self.cache[slot].next {
+        self.note_log_end(core, suspect.partition, core.cache[slot].stable(), core.cache[slot].next, 0);
+        if core.cache[slot].stable() != suspect.stable || suspect.stable == core.cache[slot].next {
             return done();
         }
-        if self.wait_for_segment(key, slot, Format::Batches, Route::Plain) || self.read_log_end(key, slot) {
+        if core.wait_for_segment(key, slot, Format::Batches, Route::Plain) || core.read_log_end(key, slot) {
             return StepResult::Pending;
         }
-        if !self.can_plan_writes() {
+        if !core.can_plan_writes() {
             return StepResult::Stalled;
         }
-        if let Some(id) = self.cache[slot].producers.known().and_then(|known| known.opened_at(suspect.stable)) {
-            self.abort_abandoned(slot, Route::Plain, id, |open| open.started_us < suspect.finished_before_us);
+        if let Some(id) = core.cache[slot].producers.known().and_then(|known| known.opened_at(suspect.stable)) {
+            core.abort_abandoned(slot, Route::Plain, id, |open| open.started_us < suspect.finished_before_us);
         }
         done()
     }

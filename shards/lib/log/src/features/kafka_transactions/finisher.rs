@@ -10,19 +10,19 @@ use queen_model::{
     kafka::{
         batch,
         participation::Marker,
-        request::{PartitionError, ProducePart, ProduceRequest, TopicPartition},
+        request::{ProducePart, ProduceRequest, TopicPartition},
         transactions::{Decision, Serial, TransactionState, TransactionalId},
     },
     store::StoreFailure,
 };
 
-use super::Gathered;
+use super::{Gathered, KafkaTransactions};
 use crate::{
-    Log,
     appends::{
-        produce::{BatchState, ProduceOp},
+        produce::ProduceOp,
         senders::{Markers, Sender},
     },
+    features::Core,
     ops::{
         kind::Kind,
         operations::{OpKey, Wait},
@@ -50,22 +50,22 @@ impl Finishers {
     }
 }
 
-impl<T: Copy> Log<T> {
+impl KafkaTransactions {
     /// Makes an operation wait if the cached row has a transaction that is decided and not finished. Returns whether it
     /// has.
-    pub(super) fn await_finisher(&mut self, key: OpKey, id: &TransactionalId) -> bool {
-        let waits = self.start_finisher(id);
+    pub(super) fn await_finisher(&mut self, core: &mut Core, key: OpKey, id: &TransactionalId) -> bool {
+        let waits = self.start_finisher(core, id);
         if waits {
-            self.ops.wait(key, Wait::TransactionalId(id.clone()));
+            core.ops.wait(key, Wait::TransactionalId(id.clone()));
         }
         waits
     }
 
     /// Starts to finish the transaction of a cached row, unless a finisher runs for its id. Returns whether it needs
     /// one.
-    pub(super) fn start_finisher(&mut self, id: &TransactionalId) -> bool {
-        let time_ms = self.now_us() / 1000;
-        let (rows, finishers) = (&self.kafka_transactions.rows, &mut self.kafka_transactions.finishers);
+    pub(super) fn start_finisher(&mut self, core: &mut Core, id: &TransactionalId) -> bool {
+        let time_ms = core.now_us() / 1000;
+        let (rows, finishers) = (&self.rows, &mut self.finishers);
         let Some(row) = rows.get(id) else { return false };
         let TransactionState::Ending(decision) = row.state else { return false };
         if finishers.has(id) {
@@ -83,19 +83,18 @@ impl<T: Copy> Log<T> {
         let request = ProduceRequest { tenant: id.tenant, transaction: None, parts: parts.collect() };
         let marker = Marker { producer: row.marker, serial, decision };
         let markers = Markers { id: id.clone(), marker, checked: BTreeMap::new() };
-        self.spawn(Kind::Produce(ProduceOp::of(request, Sender::Finisher(Box::new(markers)))));
+        core.spawn(Kind::Produce(ProduceOp::of(request, Sender::Finisher(Box::new(markers)))));
         true
     }
 
     /// Handles the end of an operation with markers.
-    pub(crate) fn markers_ended(&mut self, id: &TransactionalId, parts: &[BatchState]) {
-        let is_marked = |part| matches!(part, &BatchState::Done(Ok(_) | Err(PartitionError::UnknownTopic)));
+    pub(crate) fn markers_ended(&mut self, core: &mut Core, id: &TransactionalId, are_stored: bool) {
         let failure = || StoreFailure::Unavailable("the markers of a transaction are not stored yet".into());
-        self.finisher_step_done(id, (!parts.iter().all(is_marked)).then(failure));
+        self.finisher_step_done(core, id, (!are_stored).then(failure));
     }
 
-    pub(super) fn finisher_step_done(&mut self, id: &TransactionalId, failure: Option<StoreFailure>) {
-        let running = &mut self.kafka_transactions.finishers.running;
+    pub(super) fn finisher_step_done(&mut self, core: &mut Core, id: &TransactionalId, failure: Option<StoreFailure>) {
+        let running = &mut self.finishers.running;
         let finisher = running.get_mut(id).expect("a finisher stays until its steps have ended");
         finisher.steps -= 1;
         finisher.failure = finisher.failure.take().or(failure);
@@ -105,11 +104,11 @@ impl<T: Copy> Log<T> {
         let Finisher { serial, failure, .. } = running.remove(id).expect("just found");
         let wait = Wait::TransactionalId(id.clone());
         if let Some(failure) = failure {
-            self.kafka_transactions.expiry_scan.hurry();
-            self.fail_all(&wait, &failure);
+            self.expiry_scan.hurry();
+            core.fail_all(&wait, &failure);
         } else {
-            self.transaction_finished(id, serial);
-            self.ops.wake(&wait);
+            self.transaction_finished(core, id, serial);
+            core.ops.wake(&wait);
         }
     }
 }

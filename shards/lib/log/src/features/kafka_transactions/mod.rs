@@ -20,7 +20,6 @@ use std::sync::Arc;
 
 use queen_ids::TenantId;
 use queen_model::{
-    id::QueueId,
     kafka::{
         producers::Producers,
         request::TopicPartition,
@@ -30,20 +29,21 @@ use queen_model::{
         },
     },
     request::Answer,
-    store::{Admin, AdminOutcome, Done, Loaded, StoreFailure, Work},
+    store::{Admin, StoreFailure, Work},
 };
 
 use self::{
     expiry_scan::{ExpiryScan, Suspect},
     finisher::Finishers,
+    prefetch::prefetch_for_markers,
     rows::{Access, Rows},
 };
+use super::{
+    Core,
+    op::{FeatureJob, FeatureOp, start_admin},
+};
 use crate::{
-    Log, StepResult,
-    ops::{
-        jobs::Job,
-        operations::{OpKey, Wait},
-    },
+    ops::operations::{OpKey, Operations, StepResult, Wait},
     rows::resolve::Resolution,
 };
 
@@ -69,13 +69,6 @@ pub(crate) enum Task {
     Settle(TransactionalId, i64),
     /// Aborts a partition's oldest open transaction if no row has it.
     Sweep(Suspect),
-}
-
-/// What a job of this part is for.
-pub(crate) enum TransactionsJob {
-    Store(Arc<TransactionJob>),
-    /// Reads a queue, to tell an operation with markers whether this topic is deleted.
-    Topic(OpKey, QueueId),
 }
 
 /// Items of one kind that wait for a job, and the number of their jobs in flight.
@@ -129,6 +122,187 @@ impl KafkaTransactions {
             TransactionJob::Unfinished | TransactionJob::List(..) => None,
         }
     }
+
+    pub(crate) fn step_kafka_transaction(&mut self, core: &mut Core, key: OpKey, task: &Task) -> StepResult {
+        let answered = match task {
+            Task::Request(TransactionRequest::Read(id)) => self.read_row(core, key, id),
+            Task::Request(TransactionRequest::Peek(id)) => self.peek_row(core, key, id),
+            Task::Request(TransactionRequest::Finish(id)) => self.read_finished_row(core, key, id),
+            Task::Request(TransactionRequest::Write(write)) => self.write_for_client(core, key, write),
+            Task::Request(TransactionRequest::List(tenant, after)) => {
+                let job = TransactionJob::List(*tenant, after.clone());
+                return start_admin(core, key, Admin::KafkaTransactions(Arc::new(job)));
+            }
+            Task::Request(TransactionRequest::Producers(tenant, of)) => list_producers(core, key, *tenant, of),
+            Task::AwaitEnd(id, decided) => self.await_end(core, key, id, decided),
+            Task::Settle(id, now_us) => return self.settle_transaction(core, key, id, *now_us),
+            Task::Sweep(suspect) => return self.sweep(core, key, suspect),
+        };
+        answered.map_or(StepResult::Pending, |answered| StepResult::Answer(answer(answered)))
+    }
+
+    /// This and the next ones return `None` while the operation waits.
+    fn read_row(&mut self, core: &mut Core, key: OpKey, id: &TransactionalId) -> Option<TransactionAnswer> {
+        let is_known = !self.await_row(core, key, id, Access::Read);
+        is_known.then(|| TransactionAnswer::Row(self.rows.get(id).cloned()))
+    }
+
+    fn peek_row(&mut self, core: &mut Core, key: OpKey, id: &TransactionalId) -> Option<TransactionAnswer> {
+        match self.rows.probably_current(id) {
+            Some(row) if !self.is_row_fresh(core, key, id) => Some(TransactionAnswer::Cached(row.clone())),
+            _ => self.read_row(core, key, id),
+        }
+    }
+
+    fn read_finished_row(&mut self, core: &mut Core, key: OpKey, id: &TransactionalId) -> Option<TransactionAnswer> {
+        self.read_row(core, key, id).filter(|_| !self.await_finisher(core, key, id))
+    }
+
+    fn write_for_client(&mut self, core: &mut Core, key: OpKey, write: &RowWrite) -> Option<TransactionAnswer> {
+        let RowWrite { id, expect, row } = write;
+        // The store checks the version, so a cached row that has it need not be read again.
+        let is_expected = |rows: &Rows| rows.get(id).map(|stored| stored.version) == *expect;
+        let rows = &self.rows;
+        if !(rows.is_free(id) && is_expected(rows)) && self.await_row(core, key, id, Access::Write) {
+            return None;
+        }
+        // If the client has seen this version as ended, the store may have lost markers since.
+        let rows = &self.rows;
+        let is_ending = rows.get(id).is_some_and(|stored| matches!(stored.state, TransactionState::Ending(_)));
+        if is_ending || !is_expected(rows) {
+            return Some(TransactionAnswer::Conflict);
+        }
+        if self.exceeds_open_max(core, id, row) {
+            return Some(TransactionAnswer::TooManyOpen);
+        }
+        self.write_row(core, id, row.clone(), Some(key));
+        prefetch_for_markers(core, key, row);
+        core.ops.wait(key, Wait::TransactionalId(id.clone()));
+        None
+    }
+
+    fn await_end(
+        &mut self,
+        core: &mut Core,
+        key: OpKey,
+        id: &TransactionalId,
+        decided: &TransactionRow,
+    ) -> Option<TransactionAnswer> {
+        if self.await_row(core, key, id, Access::Read) {
+            return None;
+        }
+        let mut ended = decided.clone();
+        ended.finish();
+        let Some(stored) = self.rows.get(id) else { return Some(TransactionAnswer::Conflict) };
+        let agrees = [decided.state, ended.state, TransactionState::Empty].contains(&stored.state);
+        if stored.serial < decided.serial || stored.serial == decided.serial && !agrees {
+            // The store has lost the decision.
+            return Some(TransactionAnswer::Conflict);
+        }
+        if (stored.serial, stored.producer) == (decided.serial, decided.producer) {
+            return self.read_finished_row(core, key, id);
+        }
+        // The row belongs to another producer or transaction by now, which this one must not hear of.
+        Some(TransactionAnswer::Row(Some(ended)))
+    }
+
+    /// Answers a request for a list. Transactions that were finished here may not have that in their rows yet.
+    pub(crate) fn transactions_listed(&mut self, core: &mut Core, key: OpKey, mut page: Vec<ListedTransaction>) {
+        let Some(&mut Task::Request(TransactionRequest::List(tenant, _))) = task(&mut core.ops, key) else { return };
+        for listed in &mut page {
+            if let TransactionState::Ending(decision) = listed.state
+                && self.rows.is_ended(&TransactionalId { tenant, name: Arc::clone(&listed.name) })
+            {
+                listed.state = TransactionState::Ended(decision);
+            }
+        }
+        core.finish(key, answer(TransactionAnswer::Page(page)));
+    }
+
+    /// Starts the jobs that are due.
+    pub(crate) fn emit_kafka_transactions(&mut self, core: &mut Core) {
+        self.tend_rows(core);
+        while let Some(ids) = self.rows.reads.take() {
+            self.start_transaction_job(core, TransactionJob::Read(ids));
+        }
+        while let Some(mut writes) = self.rows.writes.take() {
+            writes.sort_unstable_by(|a, b| a.id.cmp(&b.id));
+            self.start_transaction_job(core, TransactionJob::Write(writes));
+        }
+        while let Some(ends) = self.finishers.offsets.take() {
+            self.start_transaction_job(core, TransactionJob::EndOffsets(ends));
+        }
+        if self.expiry_scan.begin(core.mono_us) {
+            self.start_transaction_job(core, TransactionJob::Unfinished);
+        }
+    }
+
+    fn start_transaction_job(&mut self, core: &mut Core, job: TransactionJob) {
+        if let Some(jobs) = self.jobs_like(&job) {
+            *jobs += 1;
+        }
+        let job = Arc::new(job);
+        let work = Work::Admin(Admin::KafkaTransactions(Arc::clone(&job)));
+        core.start_feature_job(FeatureJob::KafkaTransactions(job), work);
+    }
+
+    /// Processes the outcome of a job.
+    pub(crate) fn job_done(
+        &mut self,
+        core: &mut Core,
+        job: Arc<TransactionJob>,
+        outcome: Result<TransactionOutcome, StoreFailure>,
+    ) {
+        if let Some(jobs) = self.jobs_like(&job) {
+            *jobs -= 1;
+        }
+        // The store may refuse only one id, and the others must not fail with it.
+        if let Err(StoreFailure::Refused(_)) = outcome
+            && let Some(jobs) = split(&job)
+        {
+            return jobs.into_iter().for_each(|job| self.start_transaction_job(core, job));
+        }
+        match (Arc::unwrap_or_clone(job), outcome) {
+            (TransactionJob::Read(ids), Ok(TransactionOutcome::Rows(rows))) => {
+                ids.iter().zip(rows).for_each(|(id, row)| self.row_read(core, id, row));
+            }
+            (TransactionJob::Read(ids), Err(failure)) => ids.iter().for_each(|id| self.row_failed(core, id, &failure)),
+            (TransactionJob::Write(writes), Ok(TransactionOutcome::Written(stored))) => {
+                writes.into_iter().zip(stored).for_each(|(write, is_stored)| self.row_written(core, write, is_stored));
+            }
+            (TransactionJob::Write(writes), Err(failure)) => {
+                writes.iter().for_each(|write| self.row_failed(core, &write.id, &failure));
+            }
+            (TransactionJob::EndOffsets(ends), Ok(TransactionOutcome::OffsetsEnded(changed))) => {
+                for changed in &changed {
+                    core.group_changed(changed);
+                }
+                ends.iter().for_each(|(id, ..)| self.finisher_step_done(core, id, None));
+            }
+            (TransactionJob::EndOffsets(ends), Err(failure)) => {
+                ends.iter().for_each(|(id, ..)| self.finisher_step_done(core, id, Some(failure.clone())));
+            }
+            (
+                TransactionJob::Unfinished,
+                Ok(TransactionOutcome::Unfinished { now_us, counts, oldest_started_us, first_due }),
+            ) => {
+                core.read_clock(now_us);
+                self.expiry_scan_done(core, now_us, counts, oldest_started_us, &first_due);
+            }
+            (TransactionJob::Unfinished, Err(_)) => self.expiry_scan.failed(),
+            (job, outcome) => panic!("{job:?} was answered with {outcome:?}"),
+        }
+    }
+
+    /// Drops what is known of transactions, because the store may have lost writes.
+    pub(crate) fn forget_transactions(&mut self, core: &mut Core) {
+        self.rows.forget_all(core.jobs.last());
+        // Each may replace a decision whose markers are lost.
+        for write in std::mem::take(&mut self.rows.writes.waiting) {
+            self.row_failed(core, &write.id, &StoreFailure::Unavailable("the store may have lost writes".into()));
+        }
+        self.expiry_scan.hurry();
+    }
 }
 
 /// A job for each id of this one, if it has several.
@@ -144,6 +318,11 @@ fn split(job: &TransactionJob) -> Option<Vec<TransactionJob>> {
     }
 }
 
+/// What an operation has left to do, unless it has ended.
+fn task(ops: &mut Operations<FeatureOp>, key: OpKey) -> Option<&mut Task> {
+    if let FeatureOp::KafkaTransaction(task) = ops.feature(key)? { Some(task) } else { None }
+}
+
 fn answer(answer: TransactionAnswer) -> Answer {
     Answer::KafkaTransaction(Box::new(answer))
 }
@@ -153,218 +332,29 @@ fn done() -> StepResult {
     StepResult::Answer(answer(TransactionAnswer::Row(None)))
 }
 
-impl<T: Copy> Log<T> {
-    pub(crate) fn step_kafka_transaction(&mut self, key: OpKey, task: &Task) -> StepResult {
-        let answered = match task {
-            Task::Request(TransactionRequest::Read(id)) => self.read_row(key, id),
-            Task::Request(TransactionRequest::Peek(id)) => self.peek_row(key, id),
-            Task::Request(TransactionRequest::Finish(id)) => self.read_finished_row(key, id),
-            Task::Request(TransactionRequest::Write(write)) => self.write_for_client(key, write),
-            Task::Request(TransactionRequest::List(tenant, after)) => {
-                let job = TransactionJob::List(*tenant, after.clone());
-                return self.start_admin(key, Admin::KafkaTransactions(Arc::new(job)));
-            }
-            Task::Request(TransactionRequest::Producers(tenant, of)) => self.list_producers(key, *tenant, of),
-            Task::AwaitEnd(id, decided) => self.await_end(key, id, decided),
-            Task::Settle(id, now_us) => return self.settle_transaction(key, id, *now_us),
-            Task::Sweep(suspect) => return self.sweep(key, suspect),
-        };
-        answered.map_or(StepResult::Pending, |answered| StepResult::Answer(answer(answered)))
-    }
-
-    /// This and the next ones return `None` while the operation waits.
-    fn read_row(&mut self, key: OpKey, id: &TransactionalId) -> Option<TransactionAnswer> {
-        let is_known = !self.await_row(key, id, Access::Read);
-        is_known.then(|| TransactionAnswer::Row(self.kafka_transactions.rows.get(id).cloned()))
-    }
-
-    fn peek_row(&mut self, key: OpKey, id: &TransactionalId) -> Option<TransactionAnswer> {
-        match self.kafka_transactions.rows.probably_current(id) {
-            Some(row) if !self.is_row_fresh(key, id) => Some(TransactionAnswer::Cached(row.clone())),
-            _ => self.read_row(key, id),
-        }
-    }
-
-    fn read_finished_row(&mut self, key: OpKey, id: &TransactionalId) -> Option<TransactionAnswer> {
-        self.read_row(key, id).filter(|_| !self.await_finisher(key, id))
-    }
-
-    fn write_for_client(&mut self, key: OpKey, write: &RowWrite) -> Option<TransactionAnswer> {
-        let RowWrite { id, expect, row } = write;
-        // The store checks the version, so a cached row that has it need not be read again.
-        let is_expected = |rows: &Rows| rows.get(id).map(|stored| stored.version) == *expect;
-        let rows = &self.kafka_transactions.rows;
-        if !(rows.is_free(id) && is_expected(rows)) && self.await_row(key, id, Access::Write) {
-            return None;
-        }
-        // If the client has seen this version as ended, the store may have lost markers since.
-        let rows = &self.kafka_transactions.rows;
-        let is_ending = rows.get(id).is_some_and(|stored| matches!(stored.state, TransactionState::Ending(_)));
-        if is_ending || !is_expected(rows) {
-            return Some(TransactionAnswer::Conflict);
-        }
-        if self.exceeds_open_max(id, row) {
-            return Some(TransactionAnswer::TooManyOpen);
-        }
-        self.write_row(id, row.clone(), Some(key));
-        self.prefetch_for_markers(key, row);
-        self.ops.wait(key, Wait::TransactionalId(id.clone()));
-        None
-    }
-
-    fn await_end(&mut self, key: OpKey, id: &TransactionalId, decided: &TransactionRow) -> Option<TransactionAnswer> {
-        if self.await_row(key, id, Access::Read) {
-            return None;
-        }
-        let mut ended = decided.clone();
-        ended.finish();
-        let Some(stored) = self.kafka_transactions.rows.get(id) else { return Some(TransactionAnswer::Conflict) };
-        let agrees = [decided.state, ended.state, TransactionState::Empty].contains(&stored.state);
-        if stored.serial < decided.serial || stored.serial == decided.serial && !agrees {
-            // The store has lost the decision.
-            return Some(TransactionAnswer::Conflict);
-        }
-        if (stored.serial, stored.producer) == (decided.serial, decided.producer) {
-            return self.read_finished_row(key, id);
-        }
-        // The row belongs to another producer or transaction by now, which this one must not hear of.
-        Some(TransactionAnswer::Row(Some(ended)))
-    }
-
-    fn list_producers(&mut self, key: OpKey, tenant: TenantId, of: &TopicPartition) -> Option<TransactionAnswer> {
-        let queue = match self.resolve_topic(key, tenant, of) {
-            Resolution::Found(queue) => queue,
-            Resolution::Pending => return None,
-            Resolution::Absent => return Some(TransactionAnswer::Producers(None)),
-        };
-        let producers = match self.resolve_index(key, queue, of.key.index, false) {
-            Resolution::Found(slot) if !self.is_confirmed(key, slot) || self.read_log_end(key, slot) => return None,
-            Resolution::Found(slot) => self.cache[slot].producers.known().map(Producers::list).unwrap_or_default(),
-            Resolution::Pending => return None,
-            Resolution::Absent => Vec::new(),
-        };
-        Some(TransactionAnswer::Producers(Some(producers)))
-    }
-
-    /// Answers a request for a list. Transactions that were finished here may not have that in their rows yet.
-    pub(crate) fn transactions_listed(&mut self, key: OpKey, mut page: Vec<ListedTransaction>) {
-        let Some(&mut Task::Request(TransactionRequest::List(tenant, _))) = self.ops.task(key) else { return };
-        for listed in &mut page {
-            if let TransactionState::Ending(decision) = listed.state
-                && self.kafka_transactions.rows.is_ended(&TransactionalId { tenant, name: Arc::clone(&listed.name) })
-            {
-                listed.state = TransactionState::Ended(decision);
-            }
-        }
-        self.finish(key, answer(TransactionAnswer::Page(page)));
-    }
-
-    /// Starts the jobs that are due.
-    pub(crate) fn emit_kafka_transactions(&mut self) {
-        self.tend_rows();
-        while let Some(ids) = self.kafka_transactions.rows.reads.take() {
-            self.start_transaction_job(TransactionJob::Read(ids));
-        }
-        while let Some(mut writes) = self.kafka_transactions.rows.writes.take() {
-            writes.sort_unstable_by(|a, b| a.id.cmp(&b.id));
-            self.start_transaction_job(TransactionJob::Write(writes));
-        }
-        while let Some(ends) = self.kafka_transactions.finishers.offsets.take() {
-            self.start_transaction_job(TransactionJob::EndOffsets(ends));
-        }
-        if self.kafka_transactions.expiry_scan.begin(self.mono_us) {
-            self.start_transaction_job(TransactionJob::Unfinished);
-        }
-    }
-
-    fn start_transaction_job(&mut self, job: TransactionJob) {
-        if let Some(jobs) = self.kafka_transactions.jobs_like(&job) {
-            *jobs += 1;
-        }
-        let job = Arc::new(job);
-        let work = Work::Admin(Admin::KafkaTransactions(Arc::clone(&job)));
-        self.start(Job::KafkaTransactions(TransactionsJob::Store(job)), work);
-    }
-
-    /// Processes the outcome of a job.
-    pub(crate) fn transactions_job_done(&mut self, job: TransactionsJob, outcome: Result<Done, StoreFailure>) {
-        match (job, outcome) {
-            (TransactionsJob::Store(job), Ok(Done::Admin(AdminOutcome::KafkaTransactions(outcome)))) => {
-                self.store_job_done(job, Ok(outcome));
-            }
-            (TransactionsJob::Store(job), Err(failure)) => self.store_job_done(job, Err(failure)),
-            (TransactionsJob::Topic(op, topic), Ok(Done::Loaded(Loaded::Queue(found)))) => {
-                self.topic_checked(op, topic, found);
-            }
-            (TransactionsJob::Topic(op, _), Err(failure)) => self.fail_all(&Wait::Own(op), &failure),
-            (_, Ok(done)) => panic!("a job for transactions was answered with {done:?}"),
-        }
-    }
-
-    fn store_job_done(&mut self, job: Arc<TransactionJob>, outcome: Result<TransactionOutcome, StoreFailure>) {
-        if let Some(jobs) = self.kafka_transactions.jobs_like(&job) {
-            *jobs -= 1;
-        }
-        // The store may refuse only one id, and the others must not fail with it.
-        if let Err(StoreFailure::Refused(_)) = outcome
-            && let Some(jobs) = split(&job)
-        {
-            return jobs.into_iter().for_each(|job| self.start_transaction_job(job));
-        }
-        match (Arc::unwrap_or_clone(job), outcome) {
-            (TransactionJob::Read(ids), Ok(TransactionOutcome::Rows(rows))) => {
-                ids.iter().zip(rows).for_each(|(id, row)| self.row_read(id, row));
-            }
-            (TransactionJob::Read(ids), Err(failure)) => ids.iter().for_each(|id| self.row_failed(id, &failure)),
-            (TransactionJob::Write(writes), Ok(TransactionOutcome::Written(stored))) => {
-                writes.into_iter().zip(stored).for_each(|(write, is_stored)| self.row_written(write, is_stored));
-            }
-            (TransactionJob::Write(writes), Err(failure)) => {
-                writes.iter().for_each(|write| self.row_failed(&write.id, &failure));
-            }
-            (TransactionJob::EndOffsets(ends), Ok(TransactionOutcome::OffsetsEnded(changed))) => {
-                for changed in &changed {
-                    self.group_changed(changed);
-                }
-                ends.iter().for_each(|(id, ..)| self.finisher_step_done(id, None));
-            }
-            (TransactionJob::EndOffsets(ends), Err(failure)) => {
-                ends.iter().for_each(|(id, ..)| self.finisher_step_done(id, Some(failure.clone())));
-            }
-            (
-                TransactionJob::Unfinished,
-                Ok(TransactionOutcome::Unfinished { now_us, counts, oldest_started_us, first_due }),
-            ) => {
-                self.read_clock(now_us);
-                self.expiry_scan_done(now_us, counts, oldest_started_us, &first_due);
-            }
-            (TransactionJob::Unfinished, Err(_)) => self.kafka_transactions.expiry_scan.failed(),
-            (job, outcome) => panic!("{job:?} was answered with {outcome:?}"),
-        }
-    }
-
-    /// Drops what is known of transactions, because the store may have lost writes.
-    pub(crate) fn forget_transactions(&mut self) {
-        self.kafka_transactions.rows.forget_all(self.jobs.last());
-        // Each may replace a decision whose markers are lost.
-        for write in std::mem::take(&mut self.kafka_transactions.rows.writes.waiting) {
-            self.row_failed(&write.id, &StoreFailure::Unavailable("the store may have lost writes".into()));
-        }
-        self.kafka_transactions.expiry_scan.hurry();
-    }
+fn list_producers(core: &mut Core, key: OpKey, tenant: TenantId, of: &TopicPartition) -> Option<TransactionAnswer> {
+    let queue = match core.resolve_topic(key, tenant, of) {
+        Resolution::Found(queue) => queue,
+        Resolution::Pending => return None,
+        Resolution::Absent => return Some(TransactionAnswer::Producers(None)),
+    };
+    let producers = match core.resolve_index(key, queue, of.key.index, false) {
+        Resolution::Found(slot) if !core.is_confirmed(key, slot) || core.read_log_end(key, slot) => return None,
+        Resolution::Found(slot) => core.cache[slot].producers.known().map(Producers::list).unwrap_or_default(),
+        Resolution::Pending => return None,
+        Resolution::Absent => Vec::new(),
+    };
+    Some(TransactionAnswer::Producers(Some(producers)))
 }
 
 #[cfg(feature = "invariants")]
 impl KafkaTransactions {
     /// Checks it against the jobs in flight, and the ids whose markers operations are appending.
-    pub(crate) fn check(&self, jobs: &[&Job], marking: &[&TransactionalId]) {
-        let jobs: Vec<&TransactionJob> = jobs
+    pub(crate) fn check(&self, jobs: &[&FeatureJob], marking: &[&TransactionalId]) {
+        let own = jobs
             .iter()
-            .filter_map(|job| match job {
-                Job::KafkaTransactions(TransactionsJob::Store(job)) => Some(&**job),
-                _ => None,
-            })
-            .collect();
+            .filter_map(|job| if let FeatureJob::KafkaTransactions(job) = job { Some(&**job) } else { None });
+        let jobs = Vec::from_iter(own);
         let count = |is_meant: fn(&TransactionJob) -> bool| jobs.iter().filter(|job| is_meant(job)).count();
         self.rows.reads.check(count(|job| matches!(job, TransactionJob::Read(_))));
         self.rows.writes.check(count(|job| matches!(job, TransactionJob::Write(_))));

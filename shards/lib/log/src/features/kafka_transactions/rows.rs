@@ -1,7 +1,7 @@
 //! The cached rows of transactional ids, and their reads and writes. An id has one of those at a time.
 //!
 //! A cached row may be out of date. That does no harm to a write, which the store checks, nor to the admission of a
-//! batch, which the partition checks. Answers and refusals rest on a row that is [fresh](Log::is_row_fresh).
+//! batch, which the partition checks. Answers and refusals rest on a row that is [fresh](super::KafkaTransactions::is_row_fresh).
 //!
 //! A transaction that was finished here is `Ended` in the cache at once, under the version of its decision. The store
 //! is told a little later, unless the producer's next transaction has replaced the row by then. That saves a commit.
@@ -15,9 +15,9 @@ use queen_model::{
     store::{JobId, StoreFailure},
 };
 
-use super::{Gathered, Task, answer};
+use super::{Gathered, KafkaTransactions, Task, answer, task};
 use crate::{
-    Log,
+    features::Core,
     ops::operations::{OpKey, Wait},
 };
 
@@ -167,31 +167,37 @@ impl Rows {
     }
 }
 
-impl<T: Copy> Log<T> {
+impl KafkaTransactions {
     /// Whether a cached row shows everything that any broker had done when an operation came.
-    pub(super) fn is_row_fresh(&self, key: OpKey, id: &TransactionalId) -> bool {
-        let known = self.kafka_transactions.rows.entries.get(id).and_then(|entry| entry.known.as_ref());
-        known.is_some_and(|known| !self.is_store_shared() || known.job > self.ops[key].last_job_before)
+    pub(super) fn is_row_fresh(&self, core: &Core, key: OpKey, id: &TransactionalId) -> bool {
+        let known = self.rows.entries.get(id).and_then(|entry| entry.known.as_ref());
+        known.is_some_and(|known| !core.is_store_shared() || known.job > core.ops[key].last_job_before)
     }
 
     /// Makes an operation wait until a row is fresh and not being written; before a write, not being read either.
     /// Returns whether it has to.
-    pub(super) fn await_row(&mut self, key: OpKey, id: &TransactionalId, access: Access) -> bool {
-        let is_fresh = self.is_row_fresh(key, id);
-        let rows = &mut self.kafka_transactions.rows;
+    pub(super) fn await_row(&mut self, core: &mut Core, key: OpKey, id: &TransactionalId, access: Access) -> bool {
+        let is_fresh = self.is_row_fresh(core, key, id);
+        let rows = &mut self.rows;
         match rows.entries.get(id).and_then(|entry| entry.job) {
             None if is_fresh => return false,
             Some(RowJob::Read) if is_fresh && access == Access::Read => return false,
             _ => rows.start_read(id),
         }
-        self.ops.wait(key, Wait::TransactionalId(id.clone()));
+        core.ops.wait(key, Wait::TransactionalId(id.clone()));
         true
     }
 
     /// Has a [free](Rows::is_free) row replaced. `writer` is the operation that is answered with the outcome.
-    pub(super) fn write_row(&mut self, id: &TransactionalId, mut row: TransactionRow, writer: Option<OpKey>) {
-        (row.version, row.written_us) = (self.new_version(), self.now_us());
-        let part = &mut self.kafka_transactions;
+    pub(super) fn write_row(
+        &mut self,
+        core: &mut Core,
+        id: &TransactionalId,
+        mut row: TransactionRow,
+        writer: Option<OpKey>,
+    ) {
+        (row.version, row.written_us) = (core.new_version(), core.now_us());
+        let part = &mut *self;
         let entry = part.rows.entries.get_mut(id).expect("the row is cached");
         debug_assert!(entry.known.is_some() && entry.job.is_none(), "the row is free");
         let before = entry.row();
@@ -206,62 +212,62 @@ impl<T: Copy> Log<T> {
         part.rows.writes.waiting.push(RowWrite { id: id.clone(), expect, row });
     }
 
-    pub(super) fn row_read(&mut self, id: &TransactionalId, row: Option<TransactionRow>) {
-        let is_shared = self.is_store_shared();
-        let (entry, _) = self.kafka_transactions.rows.end_job(id);
+    pub(super) fn row_read(&mut self, core: &mut Core, id: &TransactionalId, row: Option<TransactionRow>) {
+        let is_shared = core.is_store_shared();
+        let (entry, _) = self.rows.end_job(id);
         let version = |row: Option<&TransactionRow>| row.map(|row| row.version);
         match entry.known.take() {
             Some(known) if version(known.row.as_ref()) == version(row.as_ref()) => {
-                self.put_row(id, known.row, known.is_unsaved);
+                self.put_row(core, id, known.row, known.is_unsaved);
             }
             known => {
                 entry.stale_serial = known.and(row.as_ref()).map(|row| row.serial).or(entry.stale_serial);
                 entry.shared_serial = row.as_ref().filter(|_| is_shared).map_or(0, |row| row.serial);
-                self.put_row(id, row, false);
+                self.put_row(core, id, row, false);
             }
         }
-        self.ops.wake(&Wait::TransactionalId(id.clone()));
+        core.ops.wake(&Wait::TransactionalId(id.clone()));
     }
 
-    pub(super) fn row_written(&mut self, write: RowWrite, is_stored: bool) {
+    pub(super) fn row_written(&mut self, core: &mut Core, write: RowWrite, is_stored: bool) {
         let RowWrite { id, row, .. } = write;
-        let (entry, writer) = self.kafka_transactions.rows.end_job(&id);
+        let (entry, writer) = self.rows.end_job(&id);
         entry.known = None;
         if !is_stored {
             entry.stale_serial = Some(row.serial);
         }
         let decision = if let TransactionState::Ending(decision) = row.state { Some(decision) } else { None };
         if let Some(writer) = writer {
-            match self.ops.task(writer) {
-                _ if !is_stored => self.finish(writer, answer(TransactionAnswer::Conflict)),
+            match task(&mut core.ops, writer) {
+                _ if !is_stored => core.finish(writer, answer(TransactionAnswer::Conflict)),
                 Some(task) if decision.is_some() => *task = Task::AwaitEnd(id.clone(), row.clone()),
-                _ => self.finish(writer, answer(TransactionAnswer::Row(Some(row.clone())))),
+                _ => core.finish(writer, answer(TransactionAnswer::Row(Some(row.clone())))),
             }
         }
         if is_stored {
-            self.counters.transactions_committed += u64::from(decision == Some(Decision::Commit));
-            self.counters.transactions_aborted += u64::from(decision == Some(Decision::Abort));
-            self.counters.transactions_timed_out += u64::from(decision.is_some() && row.has_timed_out);
-            self.put_row(&id, Some(row), false);
-            self.start_finisher(&id);
+            core.counters.transactions_committed += u64::from(decision == Some(Decision::Commit));
+            core.counters.transactions_aborted += u64::from(decision == Some(Decision::Abort));
+            core.counters.transactions_timed_out += u64::from(decision.is_some() && row.has_timed_out);
+            self.put_row(core, &id, Some(row), false);
+            self.start_finisher(core, &id);
         } else {
-            self.counters.conflicts += 1;
+            core.counters.conflicts += 1;
         }
-        self.ops.wake(&Wait::TransactionalId(id));
+        core.ops.wake(&Wait::TransactionalId(id));
     }
 
     /// Handles a read or a write that has failed. A write may be stored all the same.
-    pub(super) fn row_failed(&mut self, id: &TransactionalId, failure: &StoreFailure) {
-        let (entry, _) = self.kafka_transactions.rows.end_job(id);
+    pub(super) fn row_failed(&mut self, core: &mut Core, id: &TransactionalId, failure: &StoreFailure) {
+        let (entry, _) = self.rows.end_job(id);
         if entry.known.take().is_some_and(|known| known.is_unsaved) {
-            self.kafka_transactions.expiry_scan.hurry();
+            self.expiry_scan.hurry();
         }
-        self.fail_all(&Wait::TransactionalId(id.clone()), failure);
+        core.fail_all(&Wait::TransactionalId(id.clone()), failure);
     }
 
     /// Caches a row that the current job has read or written.
-    fn put_row(&mut self, id: &TransactionalId, row: Option<TransactionRow>, is_unsaved: bool) {
-        let (part, job) = (&mut self.kafka_transactions, self.jobs.current());
+    fn put_row(&mut self, core: &mut Core, id: &TransactionalId, row: Option<TransactionRow>, is_unsaved: bool) {
+        let (part, job) = (&mut *self, core.jobs.current());
         if job <= part.rows.forgotten_by {
             return;
         }
@@ -269,12 +275,12 @@ impl<T: Copy> Log<T> {
             part.expiry_scan.note(id, row);
         }
         let entry = part.rows.entries.get_mut(id).expect("an id stays cached during its job");
-        entry.known = Some(Known { row, job, at_us: self.mono_us, is_unsaved });
+        entry.known = Some(Known { row, job, at_us: core.mono_us, is_unsaved });
     }
 
     /// Notes that the markers and offsets of a transaction are stored.
-    pub(super) fn transaction_finished(&mut self, id: &TransactionalId, serial: Serial) {
-        let part = &mut self.kafka_transactions;
+    pub(super) fn transaction_finished(&mut self, core: &mut Core, id: &TransactionalId, serial: Serial) {
+        let part = &mut *self;
         let Some(entry) = part.rows.entries.get_mut(id) else { return };
         let Some(Known { row: Some(row), is_unsaved, .. }) = &mut entry.known else { return };
         if row.serial != serial || !matches!(row.state, TransactionState::Ending(_)) {
@@ -285,32 +291,32 @@ impl<T: Copy> Log<T> {
         part.expiry_scan.note(id, row);
         if entry.shared_serial == serial {
             // The next transaction may begin at another broker, which would have to finish this one again.
-            self.save_end(id.clone(), serial);
+            self.save_end(core, id.clone(), serial);
         } else {
-            part.rows.saves.push_back((self.mono_us + SAVE_DELAY_US, id.clone(), serial));
+            part.rows.saves.push_back((core.mono_us + SAVE_DELAY_US, id.clone(), serial));
         }
     }
 
     /// Stores the end of a transaction, unless its row has been replaced.
-    fn save_end(&mut self, id: TransactionalId, serial: Serial) {
-        let rows = &mut self.kafka_transactions.rows;
+    fn save_end(&mut self, core: &mut Core, id: TransactionalId, serial: Serial) {
+        let rows = &mut self.rows;
         let Some(row) = rows.get(&id).filter(|row| row.serial == serial && rows.is_unsaved(&id)).cloned() else {
             return;
         };
         if rows.is_free(&id) {
-            self.write_row(&id, row, None);
+            self.write_row(core, &id, row, None);
         } else {
-            rows.saves.push_back((self.mono_us + SAVE_DELAY_US, id, serial));
+            rows.saves.push_back((core.mono_us + SAVE_DELAY_US, id, serial));
         }
     }
 
     /// Stores the ends that are due, and evicts old rows.
-    pub(super) fn tend_rows(&mut self) {
-        let mono_us = self.mono_us;
-        while let Some((_, id, serial)) = self.kafka_transactions.rows.saves.pop_front_if(|save| save.0 <= mono_us) {
-            self.save_end(id, serial);
+    pub(super) fn tend_rows(&mut self, core: &mut Core) {
+        let mono_us = core.mono_us;
+        while let Some((_, id, serial)) = self.rows.saves.pop_front_if(|save| save.0 <= mono_us) {
+            self.save_end(core, id, serial);
         }
-        let (rows, finishers) = (&mut self.kafka_transactions.rows, &self.kafka_transactions.finishers);
+        let (rows, finishers) = (&mut self.rows, &self.finishers);
         if rows.eviction_due_us <= mono_us {
             rows.eviction_due_us = mono_us + EVICTION_US;
             let cached_us = if rows.entries.len() > ROWS_MAX { 0 } else { CACHED_US };

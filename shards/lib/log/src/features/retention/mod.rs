@@ -8,7 +8,7 @@
 
 mod rounds;
 mod sizes;
-mod starts;
+pub(crate) mod starts;
 
 use queen_model::{
     id::{PartitionId, QueueId},
@@ -18,7 +18,7 @@ use queen_model::{
 };
 
 use self::{rounds::Rounds, sizes::SizeLimits};
-use crate::{Log, ops::jobs::Job};
+use super::{Core, op::FeatureJob};
 
 /// What a job of retention is for.
 pub(crate) enum RetentionJob {
@@ -81,31 +81,29 @@ impl Retention {
     pub(crate) fn append_reported(&mut self, queue: QueueId, partition: PartitionId, mono_us: u64) {
         self.sizes.grew(queue, partition, 0, mono_us);
     }
-}
 
-impl<T: Copy> Log<T> {
     /// Starts the jobs that are due.
-    pub(crate) fn start_retention(&mut self) {
-        if self.retention.is_round_due(self.mono_us) {
-            self.start_round();
+    pub(crate) fn start_retention(&mut self, core: &mut Core) {
+        if self.is_round_due(core.mono_us) {
+            self.start_round(core);
         }
-        let limit = self.pacing.step_rows(self.mono_us);
-        if let Some((job, work)) = self.retention.sizes.take_job(limit as usize, self.mono_us) {
-            self.start(Job::Retention(job), work);
+        let limit = core.pacing.step_rows(core.mono_us);
+        if let Some((job, work)) = self.sizes.take_job(limit as usize, core.mono_us) {
+            core.start_feature_job(FeatureJob::Retention(job), work);
         }
-        let reclaim = &mut self.retention.reclaim;
+        let reclaim = &mut self.reclaim;
         if reclaim.is_wanted && !reclaim.in_flight {
             *reclaim = Reclaim { is_wanted: false, in_flight: true };
-            self.start(Job::Retention(RetentionJob::Reclaim), Work::Admin(Admin::Reclaim { limit }));
+            core.start_feature_job(FeatureJob::Retention(RetentionJob::Reclaim), Work::Admin(Admin::Reclaim { limit }));
         }
     }
 
     /// Processes the outcome of a job. What has failed is tried again in the next round.
-    pub(crate) fn retention_done(&mut self, job: RetentionJob, outcome: Result<Done, StoreFailure>) {
-        let (retention, mono_us) = (&mut self.retention, self.mono_us);
+    pub(crate) fn retention_done(&mut self, core: &mut Core, job: RetentionJob, outcome: Result<Done, StoreFailure>) {
+        let (retention, mono_us) = (&mut *self, core.mono_us);
         match (job, outcome) {
-            (RetentionJob::Round, Ok(done)) => self.round_step_done(done),
-            (RetentionJob::Round, Err(_)) => self.end_retention_round(),
+            (RetentionJob::Round, Ok(done)) => self.round_step_done(core, done),
+            (RetentionJob::Round, Err(_)) => self.end_retention_round(core),
             (RetentionJob::Sweep { queue, after }, Ok(Done::Loaded(Loaded::Partitions(page)))) => {
                 retention.sizes.swept(queue, after, &page, mono_us);
             }
@@ -115,8 +113,8 @@ impl<T: Copy> Log<T> {
             }
             (RetentionJob::Trim(queue, _), Ok(Done::Admin(AdminOutcome::Trimmed(Some(trimmed))))) => {
                 retention.sizes.trimmed(queue.id, &trimmed.unfinished, mono_us);
-                self.measure_jumps(trimmed.jumps, None);
-                self.starts_moved(&queue, &trimmed.starts);
+                core.measure_jumps(trimmed.jumps, None);
+                self.starts_moved(core, &queue, &trimmed.starts);
             }
             (RetentionJob::Trim(queue, step), Err(_)) => retention.sizes.failed(queue.id, &step.partitions),
             (RetentionJob::Reclaim, Ok(Done::Admin(AdminOutcome::Reclaimed { more }))) => {
@@ -131,9 +129,9 @@ impl<T: Copy> Log<T> {
 #[cfg(feature = "invariants")]
 impl Retention {
     /// Checks it against the jobs in flight.
-    pub(crate) fn check(&self, jobs: &[&Job]) {
+    pub(crate) fn check(&self, jobs: &[&FeatureJob]) {
         let count = |is_meant: fn(&RetentionJob) -> bool| {
-            jobs.iter().filter(|job| matches!(job, Job::Retention(job) if is_meant(job))).count()
+            jobs.iter().filter(|job| matches!(job, FeatureJob::Retention(job) if is_meant(job))).count()
         };
         self.rounds.check(count(|job| matches!(job, RetentionJob::Round)));
         self.sizes.check(count(|job| matches!(job, RetentionJob::Sweep { .. } | RetentionJob::Trim(..))));

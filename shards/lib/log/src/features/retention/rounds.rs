@@ -10,8 +10,8 @@ use queen_model::{
     store::{Admin, AdminOutcome, Done, Load, Loaded, Work},
 };
 
-use super::RetentionJob;
-use crate::{Log, ops::jobs::Job};
+use super::{Retention, RetentionJob};
+use crate::features::{Core, op::FeatureJob};
 
 /// A step goes by options that are at most this old. A round may take long, and whoever turns retention off expects it to stop.
 const OPTIONS_AGE_MAX_US: u64 = 1_000_000;
@@ -57,80 +57,76 @@ fn prune(limit: u32) -> Work {
     Work::Admin(Admin::Prune { limit })
 }
 
-impl<T: Copy> Log<T> {
-    /// Sets the interval at which retention runs over all queues of the store.
-    pub fn set_retention_interval(&mut self, interval_us: u64, mono_us: u64) {
-        self.retention.rounds.interval_us = Some(interval_us);
-        self.retention.rounds.due_us = mono_us + interval_us;
+impl Retention {
+    pub(crate) fn set_interval(&mut self, interval_us: u64, mono_us: u64) {
+        (self.rounds.interval_us, self.rounds.due_us) = (Some(interval_us), mono_us + interval_us);
     }
 
-    pub(super) fn start_round(&mut self) {
-        self.retention.rounds.in_flight = true;
-        self.retention.rounds.next_page = Some(QueueId::default());
-        self.start(Job::Retention(RetentionJob::Round), prune(self.pacing.step_rows(self.mono_us)));
+    pub(super) fn start_round(&mut self, core: &mut Core) {
+        self.rounds.in_flight = true;
+        self.rounds.next_page = Some(QueueId::default());
+        core.start_feature_job(FeatureJob::Retention(RetentionJob::Round), prune(core.pacing.step_rows(core.mono_us)));
     }
 
-    pub(super) fn round_step_done(&mut self, done: Done) {
+    pub(super) fn round_step_done(&mut self, core: &mut Core, done: Done) {
         let is_pruning = matches!(done, Done::Admin(AdminOutcome::Pruned { more: true }));
         match done {
             Done::Admin(AdminOutcome::Pruned { .. }) => {}
-            Done::Loaded(Loaded::Queues(page)) => self.retention_queues_loaded(&page),
-            Done::Loaded(Loaded::Queue(found)) => self.retention_queue_reloaded(found.map(|(row, _)| row)),
+            Done::Loaded(Loaded::Queues(page)) => self.retention_queues_loaded(core, &page),
+            Done::Loaded(Loaded::Queue(found)) => self.retention_queue_reloaded(core, found.map(|(row, _)| row)),
             Done::Admin(AdminOutcome::Retained { starts, resume_after, jumps }) => {
-                self.measure_jumps(jumps, None);
-                self.retained(&starts, resume_after);
+                core.measure_jumps(jumps, None);
+                self.retained(core, &starts, resume_after);
             }
             done => panic!("a round of retention was answered with {done:?}"),
         }
-        let limit = self.pacing.step_rows(self.mono_us);
-        if let Some(work) =
-            if is_pruning { Some(prune(limit)) } else { self.retention.rounds.next_work(limit, self.mono_us) }
-        {
-            self.start(Job::Retention(RetentionJob::Round), work);
+        let limit = core.pacing.step_rows(core.mono_us);
+        if let Some(work) = if is_pruning { Some(prune(limit)) } else { self.rounds.next_work(limit, core.mono_us) } {
+            core.start_feature_job(FeatureJob::Retention(RetentionJob::Round), work);
         } else {
-            self.retention.sizes.catch_up(self.mono_us);
-            self.retention.reclaim.is_wanted = true;
-            self.end_retention_round();
+            self.sizes.catch_up(core.mono_us);
+            self.reclaim.is_wanted = true;
+            self.end_retention_round(core);
         }
     }
 
-    fn retention_queues_loaded(&mut self, page: &[(QueueRow, Vec<GroupRow>)]) {
-        let rounds = &mut self.retention.rounds;
+    fn retention_queues_loaded(&mut self, core: &mut Core, page: &[(QueueRow, Vec<GroupRow>)]) {
+        let rounds = &mut self.rounds;
         rounds.next_page = page.get(QUEUES_PER_PAGE as usize - 1).map(|(last, _)| last.id);
         for (row, _) in page {
-            rounds.remaining.extend(first_step(row).map(|step| (row.into(), step, self.mono_us)));
-            self.retention.sizes.found_limit(row, self.mono_us);
+            rounds.remaining.extend(first_step(row).map(|step| (row.into(), step, core.mono_us)));
+            self.sizes.found_limit(row, core.mono_us);
         }
     }
 
-    fn retention_queue_reloaded(&mut self, row: Option<QueueRow>) {
-        let remaining = &mut self.retention.rounds.remaining;
+    fn retention_queue_reloaded(&mut self, core: &mut Core, row: Option<QueueRow>) {
+        let remaining = &mut self.rounds.remaining;
         let (queue, Retain { after, .. }, _) = remaining.pop().expect("the step that waits for it");
         let step = row.filter(|row| row.id == queue.id).as_ref().and_then(first_step);
-        remaining.extend(step.map(|step| (queue, Retain { after, ..step }, self.mono_us)));
+        remaining.extend(step.map(|step| (queue, Retain { after, ..step }, core.mono_us)));
     }
 
-    fn retained(&mut self, starts: &[StartChange], resume_after: Option<u64>) {
-        let (queue, step, read_us) = self.retention.rounds.remaining.pop().expect("the step that has ended");
-        self.starts_moved(&queue, starts);
+    fn retained(&mut self, core: &mut Core, starts: &[StartChange], resume_after: Option<u64>) {
+        let (queue, step, read_us) = self.rounds.remaining.pop().expect("the step that has ended");
+        self.starts_moved(core, &queue, starts);
         // Partitions that have aged away leave the cache. They are read again when a request names them.
         let empty: Vec<_> = starts
             .iter()
             .filter_map(|start| {
-                self.cache.partition_by_id(start.partition).filter(|&slot| self.cache[slot].next <= start.after)
+                core.cache.partition_by_id(start.partition).filter(|&slot| core.cache[slot].next <= start.after)
             })
             .collect();
         if let Some(&first) = empty.first() {
-            self.forget_partitions(self.cache[first].queue, &empty);
+            core.forget_partitions(core.cache[first].queue, &empty);
         }
-        self.retention.rounds.remaining.extend(resume_after.map(|after| (queue, Retain { after, ..step }, read_us)));
+        self.rounds.remaining.extend(resume_after.map(|after| (queue, Retain { after, ..step }, read_us)));
     }
 
     /// Ends a round, because it is complete or the store is unavailable. The next one starts after the interval.
-    pub(crate) fn end_retention_round(&mut self) {
-        let interval_us = self.retention.rounds.interval_us;
-        self.retention.rounds =
-            Rounds { interval_us, due_us: self.mono_us + interval_us.unwrap_or_default(), ..Rounds::default() };
+    pub(crate) fn end_retention_round(&mut self, core: &mut Core) {
+        let interval_us = self.rounds.interval_us;
+        self.rounds =
+            Rounds { interval_us, due_us: core.mono_us + interval_us.unwrap_or_default(), ..Rounds::default() };
     }
 }
 

@@ -14,11 +14,12 @@ use queen_model::{
 };
 
 use super::{
-    CursorKey, Gain, ShareOp, WAITS_MAX, lease_of, limits_of,
-    pick::{Budget, Picked},
+    CursorKey, Gain, ShareOp, Shares, WAITS_MAX, lease_of, limits_of,
+    pick::{Budget, Picked, pick_stored},
+    read_share_cursor,
 };
 use crate::{
-    Log,
+    features::Core,
     groups::group::{Availability, CursorState},
     meter::tick,
     ops::operations::OpKey,
@@ -57,20 +58,20 @@ pub(super) struct Search {
     spans_bytes: usize,
 }
 
-impl<T: Copy> Log<T> {
-    pub(super) fn plan_claims(&mut self, key: OpKey, op: &mut ShareOp) -> Search {
-        if self.waitlists.are_pops_paused() {
+impl Shares {
+    pub(super) fn plan_claims(&mut self, core: &mut Core, key: OpKey, op: &mut ShareOp) -> Search {
+        if core.waitlists.are_pops_paused() {
             return Search { is_withheld: true, ..Search::default() };
         }
-        let waits_before = self.ops[key].waits();
-        let mut search = self.search_partitions(key, op);
-        self.ops[key].rounds += u32::from(search.loads > 0);
-        if self.ops[key].waits() > waits_before
-            || search.picks.iter().any(|&(_, (group, partition), _)| self.await_cursor_turn(key, group, partition))
+        let waits_before = core.ops[key].waits();
+        let mut search = op.search_partitions(core, key);
+        core.ops[key].rounds += u32::from(search.loads > 0);
+        if core.ops[key].waits() > waits_before
+            || search.picks.iter().any(|&(_, (group, partition), _)| core.await_cursor_turn(key, group, partition))
         {
             return search;
         }
-        self.room.leave(key, &mut self.ops);
+        core.room.leave(key, &mut core.ops);
         let bytes = search.picks.iter().map(|(.., picked)| picked.bytes).sum();
         if search.picks.is_empty() {
             op.claimed.extend(search.errors.drain(..).map(|(turn, error)| Claimed {
@@ -78,36 +79,68 @@ impl<T: Copy> Log<T> {
                 records: Err(error),
                 bytes,
             }));
-        } else if !self.can_plan_writes() {
+        } else if !core.can_plan_writes() {
             search.is_stalled = true;
-        } else if self.answer_room.fits(bytes) && self.take_answer_room(key, bytes) {
-            search.picks.drain(..).for_each(|(turn, cursor, picked)| self.join_claim(key, op, turn, cursor, picked));
-            self.hand_on_waiting(key, op);
+        } else if core.answer_room.fits(bytes) && core.take_answer_room(key, bytes) {
+            search
+                .picks
+                .drain(..)
+                .for_each(|(turn, cursor, picked)| self.join_claim(core, key, op, turn, cursor, picked));
+            op.hand_on_waiting(core, key);
         } else {
             search.is_withheld = true;
         }
         search
     }
 
-    fn search_partitions(&mut self, key: OpKey, op: &ShareOp) -> Search {
-        let (request, mut search, mut turns) = (&op.request, Search::default(), 0..);
+    fn join_claim(
+        &mut self,
+        core: &mut Core,
+        key: OpKey,
+        op: &ShareOp,
+        turn: usize,
+        cursor: CursorKey,
+        picked: Picked,
+    ) {
+        let Picked { acquired, bytes, empty, given_up, letters, .. } = picked;
+        let (now_us, end) = (core.now_us(), core.cache[cursor.1].readable_end());
+        let leased = Vec::from_iter(acquired.iter().map(|run| run.slice.from..run.slice.to));
+        let write = if acquired.is_empty() {
+            core.join_and_wait(key, cursor, letters.letters)
+        } else {
+            let run_end = core.ledger(cursor.0, cursor.1).run_end();
+            let gain = Gain::Claim(cursor, Claimed { turn, records: Ok(acquired), bytes }, run_end);
+            self.join_for(core, key, cursor, gain, letters.letters)
+        };
+        leased.into_iter().for_each(|offsets| write.ledger.claim(offsets, Some(lease_of(&op.request, now_us))));
+        given_up.into_iter().for_each(|offsets| write.ledger.settle(offsets, Settlement::Done));
+        empty.into_iter().for_each(|offsets| write.ledger.pass(offsets));
+        if write.ledger.first_claimable(now_us).is_some_and(|offset| offset < end) {
+            core.groups[cursor.0].wake_parked(cursor.1, &mut core.ops);
+        }
+    }
+}
+
+impl ShareOp {
+    fn search_partitions(&self, core: &mut Core, key: OpKey) -> Search {
+        let (request, mut search, mut turns) = (&self.request, Search::default(), 0..);
         let mut budget = Budget { records: request.records_max.into(), bytes: request.bytes_max, has_first: false };
         for of_topic in request.claims.chunk_by(|one, next| one.key.topic == next.key.topic) {
-            let group = self.registered_group(key, op, &of_topic[0]);
+            let group = self.registered_group(core, key, &of_topic[0]);
             if let Resolution::Found(group) = group {
                 search.groups.push(group);
             }
             for (claim, turn) in of_topic.iter().zip(&mut turns) {
                 tick();
-                let is_full = self.ops[key].waits() as usize + search.picks.len() >= WAITS_MAX as usize
+                let is_full = core.ops[key].waits() as usize + search.picks.len() >= WAITS_MAX as usize
                     || search.spans_bytes >= SPANS_BYTES_MAX;
                 match group {
                     _ if budget.records == 0 || search.loads >= LOADS_MAX || is_full => {}
                     Resolution::Found(group) => {
-                        let queue = self.groups[group].queue;
-                        if let Resolution::Found(partition) = self.resolve_unwritten_index(key, queue, claim.key.index)
+                        let queue = core.groups[group].queue;
+                        if let Resolution::Found(partition) = core.resolve_unwritten_index(key, queue, claim.key.index)
                         {
-                            self.search_cursor(key, op, (turn, (group, partition)), &mut budget, &mut search);
+                            self.search_cursor(core, key, (turn, (group, partition)), &mut budget, &mut search);
                         }
                     }
                     Resolution::Pending => {}
@@ -119,65 +152,65 @@ impl<T: Copy> Log<T> {
     }
 
     /// Finds the member's group in a topic, and registers it if it is new there.
-    fn registered_group(&mut self, key: OpKey, op: &ShareOp, of: &TopicPartition) -> Resolution<GroupSlot> {
-        let queue = match self.resolve_topic(key, op.request.tenant, of) {
+    fn registered_group(&self, core: &mut Core, key: OpKey, of: &TopicPartition) -> Resolution<GroupSlot> {
+        let queue = match core.resolve_topic(key, self.request.tenant, of) {
             Resolution::Found(queue) => queue,
             Resolution::Pending => return Resolution::Pending,
             Resolution::Absent => return Resolution::Absent,
         };
-        let Some(group) = self.resolve_group(key, queue, &op.request.group) else { return Resolution::Pending };
-        if self.groups[group].row.is_none() {
-            let name = Arc::clone(&op.request.group);
-            self.register_group(key, (of.key.topic, name), (op.request.terms.start, op.arrived_us), false);
+        let Some(group) = core.resolve_group(key, queue, &self.request.group) else { return Resolution::Pending };
+        if core.groups[group].row.is_none() {
+            let name = Arc::clone(&self.request.group);
+            core.register_group(key, (of.key.topic, name), (self.request.terms.start, self.arrived_us), false);
             return Resolution::Pending;
         }
-        self.groups[group].spans.serve_members();
+        core.groups[group].spans.serve_members();
         Resolution::Found(group)
     }
 
     fn search_cursor(
-        &mut self,
+        &self,
+        core: &mut Core,
         key: OpKey,
-        op: &ShareOp,
         (turn, cursor @ (group, partition)): (usize, CursorKey),
         budget: &mut Budget,
         search: &mut Search,
     ) {
         search.cursors.push(cursor);
-        let is_open = self.is_open(group, partition);
+        let is_open = core.is_open(group, partition);
         // Tools show a group's lag from its cursors, so it gets one even where it has nothing to claim yet.
-        let is_new = !is_open && !matches!(self.groups[group].cursor_state(partition), CursorState::Row(_));
-        if self.is_closed(group, partition)
-            || !is_open && !is_new && !self.is_available(cursor)
-            || self.read_share_cursor(key, cursor)
-            || is_new && self.read_start(key, cursor)
+        let is_new = !is_open && !matches!(core.groups[group].cursor_state(partition), CursorState::Row(_));
+        if core.is_closed(group, partition)
+            || !is_open && !is_new && !is_available(core, cursor)
+            || read_share_cursor(core, key, cursor)
+            || is_new && read_start(core, key, cursor)
         {
             return;
         }
-        let waits_before = self.ops[key].waits();
-        let mut picked = self.pick_stored(key, cursor, limits_of(&op.request), budget);
+        let waits_before = core.ops[key].waits();
+        let mut picked = pick_stored(core, key, cursor, limits_of(&self.request), budget);
         let has_progress = picked.has_progress() || !search.picks.is_empty();
         match picked.missing.take() {
-            Some((_, load)) if self.obstacle(key, &load).is_some() => {
+            Some((_, load)) if core.obstacle(key, &load).is_some() => {
                 search.errors.push((turn, PartitionError::Unreadable));
             }
             // What it wants may not fit into the cache together.
-            Some((format, load)) if self.ops[key].rounds >= LOAD_ROUNDS_MAX => {
+            Some((format, load)) if core.ops[key].rounds >= LOAD_ROUNDS_MAX => {
                 budget.records = 0;
                 if !has_progress {
-                    self.need_in(key, format, load);
+                    core.need_in(key, format, load);
                 }
             }
             Some((format, load)) => {
-                self.need_in(key, format, load);
+                core.need_in(key, format, load);
                 let unread =
-                    self.cache[partition].readable_end().saturating_sub(self.ledger(group, partition).run_end());
+                    core.cache[partition].readable_end().saturating_sub(core.ledger(group, partition).run_end());
                 (search.loads, budget.records) = (search.loads + 1, budget.records.saturating_sub(unread));
             }
-            None if is_open || has_progress || self.ops[key].waits() > waits_before => {}
+            None if is_open || has_progress || core.ops[key].waits() > waits_before => {}
             None => match picked.visible_us {
-                Some(at_us) => _ = self.set_availability(group, partition, Availability::Later(at_us)),
-                None => self.evaluate_or_drop(group, partition),
+                Some(at_us) => _ = core.set_availability(group, partition, Availability::Later(at_us)),
+                None => core.evaluate_or_drop(group, partition),
             },
         }
         if !picked.given_up.is_empty() {
@@ -185,65 +218,46 @@ impl<T: Copy> Log<T> {
             budget.records = 0;
         }
         if picked.has_progress() || is_new {
-            search.spans_bytes += self.groups[group].spans.get(partition).bytes();
+            search.spans_bytes += core.groups[group].spans.get(partition).bytes();
             search.picks.push((turn, cursor, picked));
         }
     }
+}
 
-    /// Whether a cursor may have records now. If not, the group's timer is set for when it does.
-    fn is_available(&mut self, (group, partition): CursorKey) -> bool {
-        let (row, queue) = (&self.cache[partition], self.cache.queue_of(partition));
-        let availability = self.groups[group].availability(partition, row, queue, self.now_us());
-        self.set_availability(group, partition, availability)
-    }
+/// Whether a cursor may have records now. If not, the group's timer is set for when it does.
+fn is_available(core: &mut Core, (group, partition): CursorKey) -> bool {
+    let (row, queue) = (&core.cache[partition], core.cache.queue_of(partition));
+    let availability = core.groups[group].availability(partition, row, queue, core.now_us());
+    core.set_availability(group, partition, availability)
+}
 
-    /// Finds where a group starts in a partition without a cursor. Returns whether the operation has to wait.
-    fn read_start(&mut self, key: OpKey, (group, partition): CursorKey) -> bool {
-        let stamp_us = self.groups[group].start_us();
-        if stamp_us > 0 && !self.is_confirmed(key, partition) {
-            return true;
-        }
-        let (group, row) = (&self.groups[group], &self.cache[partition]);
-        let is_unknown =
-            matches!(group.cursor_state(partition), CursorState::Absent { start: None }) && group.start(row).is_none();
-        if is_unknown {
-            self.need(key, Load::OffsetAt { partition: row.id, stamp_us });
-        }
-        is_unknown
+/// Finds where a group starts in a partition without a cursor. Returns whether the operation has to wait.
+fn read_start(core: &mut Core, key: OpKey, (group, partition): CursorKey) -> bool {
+    let stamp_us = core.groups[group].start_us();
+    if stamp_us > 0 && !core.is_confirmed(key, partition) {
+        return true;
     }
+    let (group, row) = (&core.groups[group], &core.cache[partition]);
+    let is_unknown =
+        matches!(group.cursor_state(partition), CursorState::Absent { start: None }) && group.start(row).is_none();
+    if is_unknown {
+        core.need(key, Load::OffsetAt { partition: row.id, stamp_us });
+    }
+    is_unknown
+}
 
-    fn join_claim(&mut self, key: OpKey, op: &ShareOp, turn: usize, cursor: CursorKey, picked: Picked) {
-        let Picked { acquired, bytes, empty, given_up, letters, .. } = picked;
-        let (now_us, end) = (self.now_us(), self.cache[cursor.1].readable_end());
-        let leased = Vec::from_iter(acquired.iter().map(|run| run.slice.from..run.slice.to));
-        let write = if acquired.is_empty() {
-            self.join_and_wait(key, cursor, letters.letters)
-        } else {
-            let run_end = self.ledger(cursor.0, cursor.1).run_end();
-            let gain = Gain::Claim(cursor, Claimed { turn, records: Ok(acquired), bytes }, run_end);
-            self.join_for(key, cursor, gain, letters.letters)
-        };
-        leased.into_iter().for_each(|offsets| write.ledger.claim(offsets, Some(lease_of(&op.request, now_us))));
-        given_up.into_iter().for_each(|offsets| write.ledger.settle(offsets, Settlement::Done));
-        empty.into_iter().for_each(|offsets| write.ledger.pass(offsets));
-        if write.ledger.first_claimable(now_us).is_some_and(|offset| offset < end) {
-            self.groups[cursor.0].wake_parked(cursor.1, &mut self.ops);
+/// Counts a claim that is stored. Its records from `run_end` on are measured, unless they are older than the group.
+pub(super) fn measure_acquired(core: &mut Core, (group, partition): CursorKey, acquired: &[Acquired], run_end: u64) {
+    let since_us = core.measure_claim(group, partition, false);
+    let (new_from, mut end) = (run_end.max(core.replay_end(group, partition).0), run_end);
+    for Acquired { slice: Slice { segment, from, to }, .. } in acquired {
+        core.counters.records_fetched += to - from;
+        if segment.stamp_at(*from) >= since_us {
+            core.measure_delivery(partition, segment.stamp_at(*from), new_from.max(*from)..*to, |_| 0);
         }
+        end = end.max(*to);
     }
-
-    /// Counts a claim that is stored. Its records from `run_end` on are measured, unless they are older than the group.
-    pub(super) fn measure_acquired(&mut self, (group, partition): CursorKey, acquired: &[Acquired], run_end: u64) {
-        let since_us = self.measure_claim(group, partition, false);
-        let (new_from, mut end) = (run_end.max(self.replay_end(group, partition).0), run_end);
-        for Acquired { slice: Slice { segment, from, to }, .. } in acquired {
-            self.counters.records_fetched += to - from;
-            if segment.stamp_at(*from) >= since_us {
-                self.measure_delivery(partition, segment.stamp_at(*from), new_from.max(*from)..*to, |_| 0);
-            }
-            end = end.max(*to);
-        }
-        self.cache[partition].popped_until = self.cache[partition].popped_until.max(end);
-        self.reader_advances(partition, &(run_end..end));
-        self.cache.pass(partition, &(run_end..end));
-    }
+    core.cache[partition].popped_until = core.cache[partition].popped_until.max(end);
+    core.reader_advances(partition, &(run_end..end));
+    core.cache.pass(partition, &(run_end..end));
 }

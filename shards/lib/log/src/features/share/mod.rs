@@ -21,14 +21,15 @@ use queen_model::{
     store::Load,
 };
 
-use self::{claim::Claimed, settle::SettleState, wait::Waiting};
+use self::{
+    claim::{Claimed, measure_acquired},
+    settle::SettleState,
+    wait::Waiting,
+};
+use super::{Core, op::FeatureOp};
 use crate::{
-    Log, StepResult,
     groups::group::CursorState,
-    ops::{
-        kind::Kind,
-        operations::{OpKey, Wait},
-    },
+    ops::operations::{OpKey, StepResult, Wait},
     pops::shared::{
         ledger::Limits,
         write::{Joiner, SharedWrite},
@@ -56,9 +57,11 @@ pub(crate) struct ShareOp {
     waiting: Waiting,
 }
 
-/// What an operation gets if a shared write is stored.
-#[derive(Debug)]
-pub(crate) struct ShareJoiner(Gain);
+/// What the operations that have joined a shared write get if it is stored, by their tickets.
+#[derive(Debug, Default)]
+pub(crate) struct Shares {
+    gains: slab::Slab<(OpKey, Gain)>,
+}
 
 #[derive(Debug)]
 enum Gain {
@@ -115,61 +118,73 @@ fn lease_of(request: &ShareRequest, now_us: i64) -> Lease {
     Lease { id: request.lease, until_us: now_us + length_us, length_us: Some(length_us) }
 }
 
-impl<T: Copy> Log<T> {
-    pub(crate) fn step_share(&mut self, key: OpKey, op: &mut ShareOp) -> StepResult {
-        op.arrived_us.get_or_insert(self.now_us());
-        let has_planned_all = self.plan_settles(key, op);
+impl Shares {
+    pub(crate) fn step_share(&mut self, core: &mut Core, key: OpKey, op: &mut ShareOp) -> StepResult {
+        op.arrived_us.get_or_insert(core.now_us());
+        let has_planned_all = self.plan_settles(core, key, op);
         let claims = has_planned_all && op.claimed.is_empty() && op.request.records_max > 0;
-        let search = claims.then(|| self.plan_claims(key, op));
+        let search = claims.then(|| self.plan_claims(core, key, op));
         match search {
-            _ if self.ops[key].waits() > 0 => StepResult::Pending,
+            _ if core.ops[key].waits() > 0 => StepResult::Pending,
             _ if !has_planned_all => StepResult::Stalled,
             Some(search) if search.is_stalled => StepResult::Stalled,
-            Some(search) if op.claimed.is_empty() => self.found_no_records(key, op, search),
+            Some(search) if op.claimed.is_empty() => op.found_no_records(core, key, search),
             _ => StepResult::Answer(op.answer()),
         }
     }
 
-    /// Reads a cursor and its partition, unless they are cached. Returns whether the operation has to wait.
-    fn read_share_cursor(&mut self, key: OpKey, (group, partition): CursorKey) -> bool {
-        let name = Arc::clone(&self.groups[group].name);
-        if self.reread_partition(key, partition, ReadFor::Group(&name)) {
-            return true;
-        }
-        let is_unread = matches!(self.groups[group].cursor_state(partition), CursorState::Unread);
-        if is_unread {
-            self.need(key, Load::Cursor { partition: self.cache[partition].id, group: name });
-        }
-        is_unread
-    }
-
-    /// Stores the offset at which an operation's group starts in a partition, if the operation is a member's.
-    pub(crate) fn share_start_found(&mut self, key: OpKey, partition: PartitionId, offset: u64) {
-        if let Some(Kind::Share(op)) = self.ops.get(key).map(|op| &op.kind)
-            && let Some(partition) = self.cache.partition_by_id(partition)
-            && let Some(&group) = self.cache.queue_of(partition).groups.get(&op.request.group)
-            && self.jobs.current() > self.groups[group].changed_by
-            && let CursorState::Absent { start } = &mut self.groups[group].cursor(partition).state
-        {
-            *start = Some(offset);
-        }
-    }
-
     /// Joins the write of a cursor, and waits for it.
-    fn join_for(&mut self, op: OpKey, cursor: CursorKey, gain: Gain, letters: Vec<DeadLetter>) -> &mut SharedWrite {
-        self.ops.wait(op, Wait::Cursor(cursor.0, cursor.1));
-        self.join_write(cursor, Joiner::Share(op, ShareJoiner(gain)), letters).2
+    fn join_for<'c>(
+        &mut self,
+        core: &'c mut Core,
+        op: OpKey,
+        cursor: CursorKey,
+        gain: Gain,
+        letters: Vec<DeadLetter>,
+    ) -> &'c mut SharedWrite {
+        core.ops.wait(op, Wait::Cursor(cursor.0, cursor.1));
+        let ticket = self.gains.insert((op, gain));
+        core.join_write(cursor, Joiner::Ticket(op, ticket), letters).2
     }
 
     /// Gives an operation its part of a write that is stored. After any other outcome, its next step plans that again.
-    pub(crate) fn share_written(&mut self, key: OpKey, ShareJoiner(gain): ShareJoiner) {
-        if let Gain::Claim(cursor, Claimed { records: Ok(records), .. }, run_end) = &gain {
-            self.measure_acquired(*cursor, records, *run_end);
+    pub(crate) fn share_written(&mut self, core: &mut Core, ticket: usize, is_stored: bool) {
+        let (key, gain) = self.gains.remove(ticket);
+        if !is_stored {
+            return;
         }
-        let Some(Kind::Share(op)) = self.ops.get_mut(key).map(|op| &mut op.kind) else { return };
+        if let Gain::Claim(cursor, Claimed { records: Ok(records), .. }, run_end) = &gain {
+            measure_acquired(core, *cursor, records, *run_end);
+        }
+        let Some(FeatureOp::Share(op)) = core.ops.feature(key) else { return };
         match gain {
             Gain::Settle(at, state) => op.settles[at] = state,
             Gain::Claim(_, claimed, _) => op.claimed.push(claimed),
         }
+    }
+}
+
+/// Reads a cursor and its partition, unless they are cached. Returns whether the operation has to wait.
+fn read_share_cursor(core: &mut Core, key: OpKey, (group, partition): CursorKey) -> bool {
+    let name = Arc::clone(&core.groups[group].name);
+    if core.reread_partition(key, partition, ReadFor::Group(&name)) {
+        return true;
+    }
+    let is_unread = matches!(core.groups[group].cursor_state(partition), CursorState::Unread);
+    if is_unread {
+        core.need(key, Load::Cursor { partition: core.cache[partition].id, group: name });
+    }
+    is_unread
+}
+
+/// Stores the offset at which an operation's group starts in a partition, if the operation is a member's.
+pub(crate) fn share_start_found(core: &mut Core, key: OpKey, partition: PartitionId, offset: u64) {
+    if let Some(FeatureOp::Share(op)) = core.ops.feature(key)
+        && let Some(partition) = core.cache.partition_by_id(partition)
+        && let Some(&group) = core.cache.queue_of(partition).groups.get(&op.request.group)
+        && core.jobs.current() > core.groups[group].changed_by
+        && let CursorState::Absent { start } = &mut core.groups[group].cursor(partition).state
+    {
+        *start = Some(offset);
     }
 }

@@ -11,9 +11,12 @@ use queen_model::{
     store::Load,
 };
 
-use super::{CursorKey, settle::Letters};
+use super::{
+    CursorKey,
+    settle::{Letters, add_letters},
+};
 use crate::{
-    Log,
+    features::Core,
     meter::tick,
     ops::operations::OpKey,
     pops::{attempts::Allowance, shared::ledger::Limits},
@@ -93,114 +96,118 @@ pub(super) enum Stretch {
     Records { segment: Arc<Segment>, to: u64 },
 }
 
-impl<T: Copy> Log<T> {
-    /// The stretch that these readable offsets begin with, or what has to be read for it.
-    pub(super) fn stretch_at(&self, (group, partition): CursorKey, offsets: Range<u64>) -> Result<Stretch, Load> {
-        let (row, from) = (&self.cache[partition], offsets.start);
-        let segment = &row.stored_segment(from).ok_or_else(|| segments_from(row.id, from))?.segment;
-        let end = offsets.end.min(segment.next());
-        let mut to = match segment.runs_for(from..end, Some(&self.groups[group].name)).next() {
-            Some(run) if run.from == from => run.to,
-            later => return Ok(Stretch::Empty { to: later.map_or(end, |run| run.from) }),
-        };
-        if let Some(batch) = segment.batches_from(from).next() {
-            to = to.min(batch.base() + batch.offsets());
-            if batch.is_transactional() && self.cache.filter(partition, from)?.hides(batch) {
-                return Ok(Stretch::Empty { to });
-            }
+/// The stretch that these readable offsets begin with, or what has to be read for it.
+pub(super) fn stretch_at(core: &Core, (group, partition): CursorKey, offsets: Range<u64>) -> Result<Stretch, Load> {
+    let (row, from) = (&core.cache[partition], offsets.start);
+    let segment = &row.stored_segment(from).ok_or_else(|| segments_from(row.id, from))?.segment;
+    let end = offsets.end.min(segment.next());
+    let mut to = match segment.runs_for(from..end, Some(&core.groups[group].name)).next() {
+        Some(run) if run.from == from => run.to,
+        later => return Ok(Stretch::Empty { to: later.map_or(end, |run| run.from) }),
+    };
+    if let Some(batch) = segment.batches_from(from).next() {
+        to = to.min(batch.base() + batch.offsets());
+        if batch.is_transactional() && core.cache.filter(partition, from)?.hides(batch) {
+            return Ok(Stretch::Empty { to });
         }
-        Ok(Stretch::Records { segment: Arc::clone(segment), to })
     }
+    Ok(Stretch::Records { segment: Arc::clone(segment), to })
+}
 
-    /// Picks records at a cursor that has a ledger. It changes nothing, but may make the operation wait.
-    pub(super) fn pick_stored(&mut self, key: OpKey, cursor: CursorKey, limits: Limits, budget: &mut Budget) -> Picked {
-        let ((group, partition), mut picked) = (cursor, Picked::default());
-        self.cache.expire(partition, self.mono_us);
-        let (ledger, now_us) = (self.ledger(group, partition), self.now_us());
-        let (row, queue) = (&self.cache[partition], self.cache.queue_of(partition));
-        let new = ledger.run_end()..row.readable_end();
-        let is_visible = self.groups[group].visible_us(new.start, row, queue) <= now_us;
-        if new.start > new.end && !self.is_confirmed(key, partition) {
+/// Picks records at a cursor that has a ledger. It changes nothing, but may make the operation wait.
+pub(super) fn pick_stored(
+    core: &mut Core,
+    key: OpKey,
+    cursor: CursorKey,
+    limits: Limits,
+    budget: &mut Budget,
+) -> Picked {
+    let ((group, partition), mut picked) = (cursor, Picked::default());
+    core.cache.expire(partition, core.mono_us);
+    let (ledger, now_us) = (core.ledger(group, partition), core.now_us());
+    let (row, queue) = (&core.cache[partition], core.cache.queue_of(partition));
+    let new = ledger.run_end()..row.readable_end();
+    let is_visible = core.groups[group].visible_us(new.start, row, queue) <= now_us;
+    if new.start > new.end && !core.is_confirmed(key, partition) {
+        return picked;
+    }
+    for span in ledger.due(now_us) {
+        let goes_on = match limits.allowance(&span) {
+            Allowance::UsedUp => pick_used_up(core, key, cursor, &span, &mut picked),
+            // If this fetch has other records, the next one begins with it.
+            Allowance::LastAttempt => {
+                let allowed = u64::from(!budget.has_first);
+                pick_records(core, cursor, &span, allowed, budget, &mut picked);
+                budget.records = 0;
+                false
+            }
+            Allowance::Offsets(_) => pick_records(core, cursor, &span, u64::MAX, budget, &mut picked),
+        };
+        if !goes_on {
             return picked;
         }
-        for span in ledger.due(now_us) {
-            let goes_on = match limits.allowance(&span) {
-                Allowance::UsedUp => self.pick_used_up(key, cursor, &span, &mut picked),
-                // If this fetch has other records, the next one begins with it.
-                Allowance::LastAttempt => {
-                    let allowed = u64::from(!budget.has_first);
-                    self.pick_records(cursor, &span, allowed, budget, &mut picked);
-                    budget.records = 0;
-                    false
-                }
-                Allowance::Offsets(_) => self.pick_records(cursor, &span, u64::MAX, budget, &mut picked),
-            };
-            if !goes_on {
-                return picked;
-            }
-        }
-        if ledger.room() > 0 && is_visible {
-            self.pick_records(cursor, &Span::new(new), ledger.room(), budget, &mut picked);
-        } else if ledger.room() == 0 && !new.is_empty() && !picked.has_progress() {
-            picked.empty = self.removed_from(key, cursor, &ledger).unwrap_or_default();
-        }
-        if !picked.has_progress() && self.is_trimmed(cursor, &ledger) {
-            picked.empty.push(0..self.cache[partition].log_start);
-        }
-        picked
     }
+    if ledger.room() > 0 && is_visible {
+        pick_records(core, cursor, &Span::new(new), ledger.room(), budget, &mut picked);
+    } else if ledger.room() == 0 && !new.is_empty() && !picked.has_progress() {
+        picked.empty = core.removed_from(key, cursor, &ledger).unwrap_or_default();
+    }
+    if !picked.has_progress() && core.is_trimmed(cursor, &ledger) {
+        picked.empty.push(0..core.cache[partition].log_start);
+    }
+    picked
+}
 
-    /// Takes up to `allowed` records of a span. Returns whether it has come to its end.
-    fn pick_records(
-        &mut self,
-        cursor: CursorKey,
-        span: &Span,
-        mut allowed: u64,
-        budget: &mut Budget,
-        picked: &mut Picked,
-    ) -> bool {
-        let (mut from, delivery) = (span.from, u32::try_from(span.attempts() + 1).unwrap_or(u32::MAX));
-        let delayed_us = self.cache.queue_of(cursor.1).row.options.delayed_s * 1_000_000;
-        while from < span.to && picked.empty.len() < EMPTY_MAX {
-            tick();
-            allowed = allowed.min(budget.records);
-            self.cache.set_leader_epoch(cursor.1, from);
-            match self.stretch_at(cursor, from..span.to) {
-                // Markers behind the last record must not count as lag.
-                Ok(Stretch::Empty { to }) => {
-                    picked.empty.push(from..to);
-                    from = to;
-                }
-                _ if allowed == 0 => break,
-                Ok(Stretch::Records { segment, to }) => {
-                    let visible_us = segment.stamp_at(from) + delayed_us;
-                    if delayed_us > 0 && delivery == 1 && visible_us > self.now_us() {
-                        picked.visible_us = Some(visible_us);
-                        break;
-                    }
-                    self.cache.touch(cursor.1, (segment.format(), segment.base));
-                    let slice = Slice { segment, from, to: to.min(from + allowed) };
-                    let Some(to) = picked.take(slice, delivery, budget) else { break };
-                    (from, allowed) = (to, allowed - (to - from));
-                }
-                Err(load) => {
-                    picked.missing = Some((Format::Batches, load));
+/// Takes up to `allowed` records of a span. Returns whether it has come to its end.
+fn pick_records(
+    core: &mut Core,
+    cursor: CursorKey,
+    span: &Span,
+    mut allowed: u64,
+    budget: &mut Budget,
+    picked: &mut Picked,
+) -> bool {
+    let (mut from, delivery) = (span.from, u32::try_from(span.attempts() + 1).unwrap_or(u32::MAX));
+    let delayed_us = core.cache.queue_of(cursor.1).row.options.delayed_s * 1_000_000;
+    while from < span.to && picked.empty.len() < EMPTY_MAX {
+        tick();
+        allowed = allowed.min(budget.records);
+        core.cache.set_leader_epoch(cursor.1, from);
+        match stretch_at(core, cursor, from..span.to) {
+            // Markers behind the last record must not count as lag.
+            Ok(Stretch::Empty { to }) => {
+                picked.empty.push(from..to);
+                from = to;
+            }
+            _ if allowed == 0 => break,
+            Ok(Stretch::Records { segment, to }) => {
+                let visible_us = segment.stamp_at(from) + delayed_us;
+                if delayed_us > 0 && delivery == 1 && visible_us > core.now_us() {
+                    picked.visible_us = Some(visible_us);
                     break;
                 }
+                core.cache.touch(cursor.1, (segment.format(), segment.base));
+                let slice = Slice { segment, from, to: to.min(from + allowed) };
+                let Some(to) = picked.take(slice, delivery, budget) else { break };
+                (from, allowed) = (to, allowed - (to - from));
+            }
+            Err(load) => {
+                picked.missing = Some((Format::Batches, load));
+                break;
             }
         }
-        from >= span.to
     }
+    from >= span.to
+}
 
-    /// Gives up a span whose last lease has expired. Returns whether it has come to its end.
-    fn pick_used_up(&mut self, key: OpKey, cursor: CursorKey, span: &Span, picked: &mut Picked) -> bool {
-        if !self.are_options_confirmed(key, cursor.1) {
-            return false;
-        }
-        match self.add_letters(cursor, span, false, &mut picked.letters) {
-            Ok(until) => picked.given_up.push(span.from..until),
-            Err(load) => picked.missing = Some((Format::Records, load)),
-        }
-        picked.given_up.last().is_some_and(|offsets| offsets.end == span.to)
+/// Gives up a span whose last lease has expired. Returns whether it has come to its end.
+fn pick_used_up(core: &mut Core, key: OpKey, cursor: CursorKey, span: &Span, picked: &mut Picked) -> bool {
+    if !core.are_options_confirmed(key, cursor.1) {
+        return false;
     }
+    match add_letters(core, cursor, span, false, &mut picked.letters) {
+        Ok(until) => picked.given_up.push(span.from..until),
+        Err(load) => picked.missing = Some((Format::Records, load)),
+    }
+    picked.given_up.last().is_some_and(|offsets| offsets.end == span.to)
 }

@@ -15,14 +15,8 @@ use queen_model::{
     transaction::{Rollback, TransactionRequest},
 };
 
-use super::{Round, TimerPlan, keyless::is_missing_key};
-use crate::{
-    Log,
-    features::transactions::transaction::TransactionOp,
-    meter::HashMap,
-    ops::{kind::Kind, operations::OpKey},
-    rows::resolve::Resolution,
-};
+use super::{Round, TimerPlan, Timers, keyless::is_missing_key};
+use crate::{features::Core, meter::HashMap, ops::operations::OpKey, rows::resolve::Resolution};
 
 /// A timer that is refused this often becomes a dead letter.
 const ATTEMPTS_MAX: u32 = 5;
@@ -61,6 +55,17 @@ enum Outcome {
 }
 
 impl Firing {
+    /// The request of its transaction.
+    pub(crate) fn request(&self) -> TransactionRequest {
+        let pushes = if matches!(self.action, Action::Append) { vec![push_of(&self.rows)] } else { Vec::new() };
+        TransactionRequest {
+            tenant: self.rows[0].tenant,
+            pushes,
+            skips_duplicates: true,
+            ..TransactionRequest::default()
+        }
+    }
+
     pub(crate) fn names(&self) -> impl Iterator<Item = &TimerName> {
         self.rows.iter().map(|row| &row.name)
     }
@@ -104,6 +109,53 @@ impl Firing {
         };
         self.rows.iter().enumerate().map(write).collect()
     }
+
+    /// Decides the writes of a firing. Returns `None` while rows are being read or created. `held` has its timers if they
+    /// were read again.
+    pub(crate) fn decide_firing(
+        &mut self,
+        core: &mut Core,
+        key: OpKey,
+        held: Option<&TimersFound>,
+    ) -> Result<Option<TimerPlan>, Rollback> {
+        let TimerRow { tenant, name, message, .. } = &self.rows[0];
+        if !matches!(self.action, Action::Postpone(_)) {
+            match (core.resolve_queue(key, *tenant, &name.queue, false), held) {
+                (Resolution::Found(_), _) => {}
+                (Resolution::Pending, _) => return Ok(None),
+                // The queue may just have been deleted with its timers. Then it must not be created again.
+                (Resolution::Absent, None) => {
+                    core.read_own(key, Load::Timers(TimerLoad::Named(*tenant, vec![name.clone()])));
+                    return Ok(None);
+                }
+                (Resolution::Absent, Some(held)) if held.rows.is_empty() => {
+                    self.lost();
+                    return Err(Rollback::QueueGone { part: 0 });
+                }
+                (Resolution::Absent, Some(_)) => {}
+            }
+        }
+        let mut letter = None;
+        if let Action::Bury(error) = &self.action {
+            let part = PushPart::new(Arc::clone(&name.queue), Arc::clone(&message.partition), Records::default());
+            let Resolution::Found(partition) = core.resolve_part(key, *tenant, &part) else { return Ok(None) };
+            let (id, row, mut record) = (core.new_id(), &self.rows[0], Vec::new());
+            encode(&mut record, &Record { message_id: None, ..row.record() });
+            let queue = &core.cache.queue_of(partition).row;
+            letter = Some(DeadLetter {
+                id,
+                partition: core.cache[partition].id,
+                offset: DEAD_OFFSET,
+                group: DEAD_GROUP.into(),
+                transaction_id: message.transaction_id.to_string(),
+                error: error.to_string(),
+                retries: row.attempts.into(),
+                record,
+                encrypted_in: (row.is_encrypted || core.encrypts(queue)).then_some(queue.id),
+            });
+        }
+        Ok(Some(TimerPlan { writes: self.writes(), results: Vec::new(), letter }))
+    }
 }
 
 /// Divides timers into those that fire together, and keeps their order. One that has failed before, or will, is alone.
@@ -134,7 +186,7 @@ fn push_of(rows: &[TimerRow]) -> PushPart {
     PushPart::new(Arc::clone(&rows[0].name.queue), Arc::clone(&rows[0].message.partition), records)
 }
 
-impl<T: Copy> Log<T> {
+impl Timers {
     /// Starts to fire timers that [belong together](by_partition).
     pub(super) fn fire(&mut self, rows: Vec<TimerRow>) {
         // A damaged payload stays as it is, for an operator to see.
@@ -143,68 +195,17 @@ impl<T: Copy> Log<T> {
     }
 
     fn spawn_firing(&mut self, rows: Vec<TimerRow>, action: Action) {
-        let pushes = if matches!(action, Action::Append) { vec![push_of(&rows)] } else { Vec::new() };
-        let tenant = rows[0].tenant;
-        let request = TransactionRequest { tenant, pushes, skips_duplicates: true, ..TransactionRequest::default() };
-        let firing = Firing { rows, action, outcome: Outcome::Failed };
-        self.spawn(Kind::Transaction(Box::new(TransactionOp::of_firing(request, firing))));
-    }
-
-    /// Decides the writes of a firing. Returns `None` while rows are being read or created. `held` has its timers if they
-    /// were read again.
-    pub(crate) fn decide_firing(
-        &mut self,
-        key: OpKey,
-        firing: &mut Firing,
-        held: Option<&TimersFound>,
-    ) -> Result<Option<TimerPlan>, Rollback> {
-        let TimerRow { tenant, name, message, .. } = &firing.rows[0];
-        if !matches!(firing.action, Action::Postpone(_)) {
-            match (self.resolve_queue(key, *tenant, &name.queue, false), held) {
-                (Resolution::Found(_), _) => {}
-                (Resolution::Pending, _) => return Ok(None),
-                // The queue may just have been deleted with its timers. Then it must not be created again.
-                (Resolution::Absent, None) => {
-                    self.read_own(key, Load::Timers(TimerLoad::Named(*tenant, vec![name.clone()])));
-                    return Ok(None);
-                }
-                (Resolution::Absent, Some(held)) if held.rows.is_empty() => {
-                    firing.lost();
-                    return Err(Rollback::QueueGone { part: 0 });
-                }
-                (Resolution::Absent, Some(_)) => {}
-            }
-        }
-        let mut letter = None;
-        if let Action::Bury(error) = &firing.action {
-            let part = PushPart::new(Arc::clone(&name.queue), Arc::clone(&message.partition), Records::default());
-            let Resolution::Found(partition) = self.resolve_part(key, *tenant, &part) else { return Ok(None) };
-            let (id, row, mut record) = (self.new_id(), &firing.rows[0], Vec::new());
-            encode(&mut record, &Record { message_id: None, ..row.record() });
-            let queue = &self.cache.queue_of(partition).row;
-            letter = Some(DeadLetter {
-                id,
-                partition: self.cache[partition].id,
-                offset: DEAD_OFFSET,
-                group: DEAD_GROUP.into(),
-                transaction_id: message.transaction_id.to_string(),
-                error: error.to_string(),
-                retries: row.attempts.into(),
-                record,
-                encrypted_in: (row.is_encrypted || self.encrypts(queue)).then_some(queue.id),
-            });
-        }
-        Ok(Some(TimerPlan { writes: firing.writes(), results: Vec::new(), letter }))
+        self.unstarted.push(Firing { rows, action, outcome: Outcome::Failed });
     }
 
     /// Counts a firing that has ended, or goes on with the next action.
-    pub(crate) fn firing_ended(&mut self, Firing { rows, action, outcome }: Firing) {
+    pub(crate) fn firing_ended(&mut self, core: &mut Core, Firing { rows, action, outcome }: Firing) {
         let lacks_key = matches!(&outcome, Outcome::Refused(reason) if is_missing_key(reason));
         if lacks_key {
-            self.timers.wait_for_key(&rows[0], self.mono_us);
+            self.wait_for_key(&rows[0], core.mono_us);
         }
-        let Round::Firing(tally) = &mut self.timers.round else { unreachable!("a firing is part of a round") };
-        let (figures, count) = (&mut self.timers.figures, rows.len() as u64);
+        let Round::Firing(tally) = &mut self.round else { unreachable!("a firing is part of a round") };
+        let (figures, count) = (&mut self.figures, rows.len() as u64);
         match (outcome, action) {
             _ if lacks_key => {}
             (Outcome::Refused(error), Action::Append) if rows[0].attempts >= ATTEMPTS_MAX - 1 => {
@@ -228,6 +229,6 @@ impl<T: Copy> Log<T> {
             }
         }
         tally.running -= 1;
-        self.end_round();
+        self.end_round(core);
     }
 }

@@ -9,7 +9,7 @@
 
 mod firing;
 mod keyless;
-mod ops;
+pub(crate) mod ops;
 mod turns;
 
 use std::{collections::VecDeque, mem};
@@ -20,7 +20,8 @@ use queen_model::{
 };
 
 use self::{keyless::Keyless, turns::Turns};
-use crate::{Log, ops::jobs::Job};
+use super::{Core, op::FeatureJob};
+use crate::LogConfig;
 
 pub(crate) use self::{firing::Firing, ops::TimerPlan};
 /// The most timers in a round. After rounds that were lost, as few as a sixteenth: a small one is lost less often.
@@ -74,6 +75,7 @@ pub(crate) struct Timers {
     figures: TimerFigures,
     keyless: Keyless,
     turns: Turns,
+    unstarted: Vec<Firing>,
 }
 
 /// How far a round is.
@@ -101,9 +103,29 @@ struct Tally {
     any_failed: bool,
 }
 
+fn broker_number(config: &LogConfig) -> i64 {
+    (config.seed | 1).cast_signed()
+}
+
 impl Timers {
-    pub(crate) fn new(broker: i64) -> Self {
-        Self { broker, ..Self::default() }
+    pub(crate) fn new(config: &LogConfig) -> Self {
+        Self { broker: broker_number(config), ..Self::default() }
+    }
+
+    pub(crate) fn set_mode(&mut self, mode: TimerMode, mono_us: u64) {
+        if mem::replace(&mut self.mode, mode) != mode {
+            self.is_count_stale = true;
+            self.look_by(mono_us);
+        }
+    }
+
+    pub(crate) fn figures(&self) -> TimerFigures {
+        self.figures
+    }
+
+    /// Takes the firings that have yet to get their transactions.
+    pub(crate) fn take_firings(&mut self) -> Vec<Firing> {
+        mem::take(&mut self.unstarted)
     }
 
     /// When the next look is due, on the monotonic clock.
@@ -158,43 +180,27 @@ impl Timers {
         let from_tenant = self.turns.next_tenant();
         TimerLoad::Due { limit, upcoming: if is_shared { UPCOMING_SHARED } else { 1 }, counts, except, from_tenant }
     }
-}
-
-impl<T: Copy> Log<T> {
-    /// Says what to do about timers that are due. The default is [`TimerMode::Off`].
-    pub fn set_timer_mode(&mut self, mode: TimerMode, mono_us: u64) {
-        if mem::replace(&mut self.timers.mode, mode) != mode {
-            self.timers.is_count_stale = true;
-            self.timers.look_by(mono_us);
-        }
-    }
-
-    /// Returns the figures about timers.
-    #[must_use]
-    pub fn timer_figures(&self) -> TimerFigures {
-        self.timers.figures
-    }
 
     /// Begins a round if one is due.
-    pub(crate) fn look_for_timers(&mut self) {
-        if self.timers.due_us().is_some_and(|due_us| due_us <= self.mono_us) {
-            let load = self.timers.begin(self.is_store_shared(), self.mono_us);
-            self.start(Job::Timers, Work::Load(Load::Timers(load)));
+    pub(crate) fn look_for_timers(&mut self, core: &mut Core) {
+        if self.due_us().is_some_and(|due_us| due_us <= core.mono_us) {
+            let load = self.begin(core.is_store_shared(), core.mono_us);
+            core.start_feature_job(FeatureJob::Timers, Work::Load(Load::Timers(load)));
         }
     }
 
     /// Handles a look that has failed.
-    pub(crate) fn timers_not_read(&mut self) {
-        (self.timers.round, self.timers.is_count_stale) = (Round::Idle, true);
-        self.timers.look_us = Some(self.mono_us + RETRY_US);
+    pub(crate) fn timers_not_read(&mut self, core: &mut Core) {
+        (self.round, self.is_count_stale) = (Round::Idle, true);
+        self.look_us = Some(core.mono_us + RETRY_US);
     }
 
     /// Fires what a look has found, and decides when to look again.
-    pub(crate) fn timers_read(&mut self, found: TimersFound) {
+    pub(crate) fn timers_read(&mut self, core: &mut Core, found: TimersFound) {
         let TimersFound { mut rows, more, upcoming, pending, now_us } = found;
-        self.read_clock(now_us);
-        let (is_shared, mono_us) = (self.is_store_shared(), self.mono_us);
-        let timers = &mut self.timers;
+        core.read_clock(now_us);
+        let (is_shared, mono_us) = (core.is_store_shared(), core.mono_us);
+        let timers = &mut *self;
         timers.round = Round::Idle;
         timers.started_us.get_or_insert(now_us);
         timers.figures.pending = pending.unwrap_or(timers.figures.pending);
@@ -219,14 +225,14 @@ impl<T: Copy> Log<T> {
         }
         rows.iter().filter(|row| keyless::lacks_key(row)).for_each(|row| timers.wait_for_key(row, mono_us));
         rows.retain(|row| !timers.keyless.has(row));
-        let jitter_us = (self.draw() % JITTER_US).cast_signed();
+        let jitter_us = (core.draw() % JITTER_US).cast_signed();
         let mut next_us = Vec::new();
         let mut wait_for = |due: Due, turn_us: i64| {
             next_us.push(if turn_us > due.at_us { turn_us + jitter_us } else { turn_us });
         };
-        let mut tally = Tally { more, step_rows: self.pacing.step_rows(self.mono_us) as usize, ..Tally::default() };
+        let mut tally = Tally { more, step_rows: core.pacing.step_rows(core.mono_us) as usize, ..Tally::default() };
         for rows in firing::by_partition(rows) {
-            let turns = rows.iter().map(|row| (row.due, self.timers.turn_us(row.due, is_shared)));
+            let turns = rows.iter().map(|row| (row.due, self.turn_us(row.due, is_shared)));
             let (due, turn_us) = turns.min_by_key(|(_, turn_us)| *turn_us).expect("no group is empty");
             if turn_us <= now_us {
                 tally.waiting.push_back(rows);
@@ -234,16 +240,16 @@ impl<T: Copy> Log<T> {
                 wait_for(due, turn_us);
             }
         }
-        upcoming.iter().for_each(|&due| wait_for(due, self.timers.turn_us(due, is_shared)));
+        upcoming.iter().for_each(|&due| wait_for(due, self.turn_us(due, is_shared)));
         // Behind those that were read may be one of this broker.
         next_us.extend(upcoming.get(UPCOMING_SHARED as usize - 1).map(|last| last.at_us));
         if let Some(at_us) = next_us.into_iter().min() {
-            self.timers.look_by(self.clock.mono_of(at_us, mono_us));
+            self.look_by(core.clock.mono_of(at_us, mono_us));
         }
         if !tally.waiting.is_empty() {
             self.fire_step(tally);
         } else if more {
-            self.timers.look_by(mono_us + BEHIND_OTHERS_US);
+            self.look_by(mono_us + BEHIND_OTHERS_US);
         }
     }
 
@@ -260,20 +266,20 @@ impl<T: Copy> Log<T> {
             tally.running += 1;
             self.fire(rows);
         }
-        self.timers.round = Round::Firing(tally);
+        self.round = Round::Firing(tally);
     }
 
     /// Takes the next step or ends the round, if no firing is running. After a mishap the rest is read again.
-    fn end_round(&mut self) {
-        let Round::Firing(tally @ Tally { running: 0, .. }) = &mut self.timers.round else { return };
+    fn end_round(&mut self, core: &mut Core) {
+        let Round::Firing(tally @ Tally { running: 0, .. }) = &mut self.round else { return };
         let tally = mem::take(tally);
         let Tally { any_done, any_lost, any_failed, .. } = tally;
-        if !(tally.waiting.is_empty() || any_lost || any_failed) && self.timers.mode == TimerMode::Firing {
+        if !(tally.waiting.is_empty() || any_lost || any_failed) && self.mode == TimerMode::Firing {
             return self.fire_step(tally);
         }
         let more = tally.more || !tally.waiting.is_empty();
-        let (random, is_shared, mono_us) = (self.draw(), self.is_store_shared(), self.mono_us);
-        let timers = &mut self.timers;
+        let (random, is_shared, mono_us) = (core.draw(), core.is_store_shared(), core.mono_us);
+        let timers = &mut *self;
         timers.round = Round::Idle;
         if any_done {
             timers.losses = timers.losses.saturating_sub(1);
@@ -290,15 +296,15 @@ impl<T: Copy> Log<T> {
     }
 
     /// Notes the writes of timers that were committed at `now_us`.
-    pub(crate) fn timers_written(&mut self, writes: &[TimerWrite], now_us: i64) {
+    pub(crate) fn timers_written(&mut self, core: &mut Core, writes: &[TimerWrite], now_us: i64) {
         for write in writes {
-            self.timers.changed(self.mono_us);
+            self.changed(core.mono_us);
             let due_us = match write.change {
                 TimerChange::Schedule { delay_us, .. } => first_due_us(now_us, delay_us),
                 TimerChange::Postpone { for_us, .. } => now_us + for_us,
                 TimerChange::Remove | TimerChange::RemoveInOrder => continue,
             };
-            self.timers.look_by(self.clock.mono_of(due_us, self.mono_us));
+            self.look_by(core.clock.mono_of(due_us, core.mono_us));
         }
     }
 }

@@ -15,8 +15,9 @@ use queen_model::{
     transaction::Rollback,
 };
 
+use super::Timers;
 use crate::{
-    Log,
+    features::Core,
     meter::{HashMap, HashSet},
     ops::operations::OpKey,
     rows::resolve::Resolution,
@@ -56,9 +57,29 @@ impl TimerPlan {
             }
         }
     }
+
+    /// Marks the timers that bring a message back to the partition in which their transaction acks it. Elsewhere its id is
+    /// still a duplicate. An ack that changes nothing and has no live lease does not count: its request may be a repeated one.
+    pub(crate) fn follow_acks<'a>(&mut self, core: &Core, acks: impl Iterator<Item = (&'a Ack, &'a Acked)>) {
+        let acks = acks.filter(|(ack, acked)| ack.lease.is_some() || acked.result.is_ok_and(|done| !done.noop));
+        // Where names are hashed, the timer's partition is not known yet.
+        let place = |(ack, _): (&'a Ack, _)| {
+            let partition = core.cache.partition_by_id(ack.partition?)?;
+            let queue = &core.cache.queue_of(partition).row;
+            let name = (!queue.options.topic.hashes_names).then(|| &*core.cache[partition].name);
+            Some((&*queue.name, name, ack.transaction_id.as_deref()?))
+        };
+        let acked: HashSet<_> = acks.filter_map(place).collect();
+        for TimerWrite { name, change, .. } in &mut self.writes {
+            if let TimerChange::Schedule { message, follows_ack, .. } = change {
+                let is_acked = |partition| acked.contains(&(&*name.queue, partition, &*message.transaction_id));
+                *follows_ack |= is_acked(Some(&*message.partition)) || is_acked(None);
+            }
+        }
+    }
 }
 
-/// Where its message goes is [added](Log::add_timer_routing) with the answer.
+/// Where its message goes is [added](crate::core::Core::add_timer_routing) with the answer.
 fn scheduled(has_replaced: bool, message_id: Uuid, deliver_us: i64) -> TimerResult {
     TimerResult::Scheduled { has_replaced, message_id, deliver_us, is_hidden: false }
 }
@@ -85,131 +106,111 @@ fn check_limit(timers: &TimerOps, held: &TimersFound) -> Result<(), Rollback> {
     Ok(())
 }
 
-impl<T: Copy> Log<T> {
-    /// Marks the timers that bring a message back to the partition in which their transaction acks it. Elsewhere its id is
-    /// still a duplicate. An ack that changes nothing and has no live lease does not count: its request may be a repeated one.
-    pub(crate) fn follow_acks<'a>(&self, plan: &mut TimerPlan, acks: impl Iterator<Item = (&'a Ack, &'a Acked)>) {
-        let acks = acks.filter(|(ack, acked)| ack.lease.is_some() || acked.result.is_ok_and(|done| !done.noop));
-        // Where names are hashed, the timer's partition is not known yet.
-        let place = |(ack, _): (&'a Ack, _)| {
-            let partition = self.cache.partition_by_id(ack.partition?)?;
-            let queue = &self.cache.queue_of(partition).row;
-            let name = (!queue.options.topic.hashes_names).then(|| &*self.cache[partition].name);
-            Some((&*queue.name, name, ack.transaction_id.as_deref()?))
-        };
-        let acked: HashSet<_> = acks.filter_map(place).collect();
-        for TimerWrite { name, change, .. } in &mut plan.writes {
-            if let TimerChange::Schedule { message, follows_ack, .. } = change {
-                let is_acked = |partition| acked.contains(&(&*name.queue, partition, &*message.transaction_id));
-                *follows_ack |= is_acked(Some(&*message.partition)) || is_acked(None);
-            }
-        }
-    }
-
-    /// Reads the timers that a transaction names.
-    pub(crate) fn read_timers(&mut self, key: OpKey, tenant: TenantId, ops: &[TimerOp]) {
-        let names = ops.iter().map(|op| op.name().clone()).collect();
-        self.read_own(key, Load::Timers(TimerLoad::Named(tenant, names)));
-    }
-
-    /// Finds a queue if it encrypts its payloads. After a rejection the store is asked, because another broker may have
-    /// deleted the cached one.
-    fn resolve_encrypted(
-        &mut self,
-        key: OpKey,
-        tenant: TenantId,
-        name: &Arc<str>,
-        was_rejected: bool,
-    ) -> Resolution<QueueId> {
-        let found = match self.resolve_queue(key, tenant, name, false) {
-            Resolution::Found(queue) if was_rejected && self.encrypts(&self.cache[queue].row) => {
-                self.confirm_queue(key, tenant, name)
-            }
-            found => found,
-        };
-        match found {
-            Resolution::Found(queue) if self.encrypts(&self.cache[queue].row) => {
-                Resolution::Found(self.cache[queue].row.id)
-            }
-            // A timer can only be encrypted for a queue that exists.
-            Resolution::Absent if self.requires_encryption => {
-                self.create_queue(key, tenant, name, queen_model::options::QueueOptions::implicit());
-                Resolution::Pending
-            }
-            Resolution::Found(_) | Resolution::Absent => Resolution::Absent,
-            Resolution::Pending => Resolution::Pending,
-        }
-    }
-
-    /// Decides the operations. Returns `None` while rows are being read. `held` has the timers once they are.
-    pub(crate) fn decide_timer_ops(
-        &mut self,
-        key: OpKey,
-        tenant: TenantId,
-        timers: &TimerOps,
-        held: Option<&TimersFound>,
-        was_rejected: bool,
-    ) -> Result<Option<TimerPlan>, Rollback> {
-        // For each queue that gets a timer, its id if its payloads are encrypted.
-        let mut encrypted: HashMap<&Arc<str>, _> = HashMap::default();
-        let mut is_ready = true;
-        for op in &timers.ops {
-            let TimerOp::Schedule { name, .. } = op else { continue };
-            encrypted.entry(&name.queue).or_insert_with(|| {
-                match self.resolve_encrypted(key, tenant, &name.queue, was_rejected) {
-                    Resolution::Found(queue) => Some(queue),
-                    Resolution::Absent => None,
-                    Resolution::Pending => {
-                        is_ready = false;
-                        None
-                    }
-                }
-            });
-        }
-        let Some(held) = held else {
-            self.read_timers(key, tenant, &timers.ops);
-            return Ok(None);
-        };
-        if !is_ready {
-            return Ok(None);
-        }
-        check_limit(timers, held)?;
-        let (rows, mut plan) = (by_name(held), TimerPlan::default());
-        for op in &timers.ops {
-            let row = rows.get(op.name());
-            let (change, result) = match (op, row) {
-                (TimerOp::Schedule { name, delay_us, message }, _) => (
-                    TimerChange::Schedule {
-                        delay_us: *delay_us,
-                        message: message.clone(),
-                        bytes: message.bytes(),
-                        broker: self.timers.broker,
-                        encrypted_in: encrypted[&name.queue],
-                        follows_ack: row
-                            .is_some_and(|row| row.follows_ack && row.message.transaction_id == message.transaction_id),
-                    },
-                    scheduled(row.is_some(), Uuid::default(), 0),
-                ),
-                (TimerOp::Cancel(_), Some(row)) => {
-                    let transaction_id = Arc::clone(&row.message.transaction_id);
-                    (TimerChange::Remove, TimerResult::Cancelled { transaction_id })
-                }
-                (TimerOp::Cancel(_), None) => {
-                    plan.results.push(TimerResult::Absent);
-                    continue;
-                }
-            };
-            let expect = row.map(|row| row.number);
-            plan.writes.push(TimerWrite { tenant, name: op.name().clone(), expect, change });
-            plan.results.push(result);
-        }
-        Ok(Some(plan))
-    }
-
+impl Timers {
     /// Counts the operations of a client's transaction that was committed.
     pub(crate) fn count_timer_ops(&mut self, writes: &[TimerWrite]) {
         let scheduled = writes.iter().filter(|write| write.is_schedule()).count();
-        self.timers.figures.scheduled += scheduled as u64;
-        self.timers.figures.cancelled += (writes.len() - scheduled) as u64;
+        self.figures.scheduled += scheduled as u64;
+        self.figures.cancelled += (writes.len() - scheduled) as u64;
     }
+}
+
+/// Reads the timers that a transaction names.
+pub(crate) fn read_timers(core: &mut Core, key: OpKey, tenant: TenantId, ops: &[TimerOp]) {
+    let names = ops.iter().map(|op| op.name().clone()).collect();
+    core.read_own(key, Load::Timers(TimerLoad::Named(tenant, names)));
+}
+
+/// Finds a queue if it encrypts its payloads. After a rejection the store is asked, because another broker may have
+/// deleted the cached one.
+fn resolve_encrypted(
+    core: &mut Core,
+    key: OpKey,
+    tenant: TenantId,
+    name: &Arc<str>,
+    was_rejected: bool,
+) -> Resolution<QueueId> {
+    let found = match core.resolve_queue(key, tenant, name, false) {
+        Resolution::Found(queue) if was_rejected && core.encrypts(&core.cache[queue].row) => {
+            core.confirm_queue(key, tenant, name)
+        }
+        found => found,
+    };
+    match found {
+        Resolution::Found(queue) if core.encrypts(&core.cache[queue].row) => {
+            Resolution::Found(core.cache[queue].row.id)
+        }
+        // A timer can only be encrypted for a queue that exists.
+        Resolution::Absent if core.requires_encryption => {
+            core.create_queue(key, tenant, name, queen_model::options::QueueOptions::implicit());
+            Resolution::Pending
+        }
+        Resolution::Found(_) | Resolution::Absent => Resolution::Absent,
+        Resolution::Pending => Resolution::Pending,
+    }
+}
+
+/// Decides the operations. Returns `None` while rows are being read. `held` has the timers once they are.
+pub(crate) fn decide_timer_ops(
+    core: &mut Core,
+    key: OpKey,
+    tenant: TenantId,
+    timers: &TimerOps,
+    held: Option<&TimersFound>,
+    was_rejected: bool,
+) -> Result<Option<TimerPlan>, Rollback> {
+    // For each queue that gets a timer, its id if its payloads are encrypted.
+    let mut encrypted: HashMap<&Arc<str>, _> = HashMap::default();
+    let mut is_ready = true;
+    for op in &timers.ops {
+        let TimerOp::Schedule { name, .. } = op else { continue };
+        encrypted.entry(&name.queue).or_insert_with(|| {
+            match resolve_encrypted(core, key, tenant, &name.queue, was_rejected) {
+                Resolution::Found(queue) => Some(queue),
+                Resolution::Absent => None,
+                Resolution::Pending => {
+                    is_ready = false;
+                    None
+                }
+            }
+        });
+    }
+    let Some(held) = held else {
+        read_timers(core, key, tenant, &timers.ops);
+        return Ok(None);
+    };
+    if !is_ready {
+        return Ok(None);
+    }
+    check_limit(timers, held)?;
+    let (rows, mut plan) = (by_name(held), TimerPlan::default());
+    for op in &timers.ops {
+        let row = rows.get(op.name());
+        let (change, result) = match (op, row) {
+            (TimerOp::Schedule { name, delay_us, message }, _) => (
+                TimerChange::Schedule {
+                    delay_us: *delay_us,
+                    message: message.clone(),
+                    bytes: message.bytes(),
+                    broker: super::broker_number(&core.config),
+                    encrypted_in: encrypted[&name.queue],
+                    follows_ack: row
+                        .is_some_and(|row| row.follows_ack && row.message.transaction_id == message.transaction_id),
+                },
+                scheduled(row.is_some(), Uuid::default(), 0),
+            ),
+            (TimerOp::Cancel(_), Some(row)) => {
+                let transaction_id = Arc::clone(&row.message.transaction_id);
+                (TimerChange::Remove, TimerResult::Cancelled { transaction_id })
+            }
+            (TimerOp::Cancel(_), None) => {
+                plan.results.push(TimerResult::Absent);
+                continue;
+            }
+        };
+        let expect = row.map(|row| row.number);
+        plan.writes.push(TimerWrite { tenant, name: op.name().clone(), expect, change });
+        plan.results.push(result);
+    }
+    Ok(Some(plan))
 }

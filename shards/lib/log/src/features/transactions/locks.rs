@@ -8,10 +8,9 @@
 
 use queen_model::{id::Uuid, transaction::TransactionRequest};
 
-use super::keys;
+use super::{Transactions, keys, transaction::TransactionOp};
 use crate::{
-    Log,
-    features::timers::Firing,
+    features::{Core, timers::Firing},
     meter::HashSet,
     ops::operations::{Lock, OpKey, Wait},
     rows::shrink,
@@ -33,10 +32,11 @@ impl Locks {
     }
 }
 
-impl<T: Copy> Log<T> {
+impl Transactions {
     /// Takes all locks that a transaction needs. Returns `None` if it has to wait for one.
     pub(crate) fn lock(
         &mut self,
+        core: &mut Core,
         key: OpKey,
         request: &TransactionRequest,
         firing: Option<&Firing>,
@@ -49,29 +49,29 @@ impl<T: Copy> Log<T> {
         let timers = request.timers.ops.iter().map(|op| op.name()).chain(firing.into_iter().flat_map(Firing::names));
         locks.extend(timers.map(|name| Lock::Timer(request.tenant, name.clone())));
         if let Some(taken) = locks.iter().find(|lock| self.locks.is_held(lock)) {
-            self.ops.wait(key, Wait::Lock(taken.clone()));
+            core.ops.wait(key, Wait::Lock(taken.clone()));
             return None;
         }
         self.locks.0.extend(locks.iter().cloned());
         Some(locks)
     }
 
-    pub(crate) fn unlock(&mut self, locks: Vec<Lock>) {
+    pub(crate) fn unlock(&mut self, core: &mut Core, locks: Vec<Lock>) {
         for lock in locks {
             self.locks.0.remove(&lock);
-            self.ops.wake(&Wait::Lock(lock));
+            core.ops.wake(&Wait::Lock(lock));
         }
         shrink::set(&mut self.locks.0);
     }
+}
 
-    /// Tells the transactions that wait for these dead letters that they are gone. Otherwise each would need a commit of
-    /// its own to find that out.
-    pub(crate) fn letters_removed(&mut self, letters: &[Uuid]) {
-        for &letter in letters {
-            for key in self.ops.waiters(&Wait::Lock(Lock::Letter(letter))).to_vec() {
-                if let Some(tx) = self.transaction(key) {
-                    tx.letter_is_gone(letter);
-                }
+/// Tells the transactions that wait for these dead letters that they are gone. Otherwise each would need a commit of
+/// its own to find that out.
+pub(crate) fn letters_removed(core: &mut Core, letters: &[Uuid]) {
+    for &letter in letters {
+        for key in core.ops.waiters(&Wait::Lock(Lock::Letter(letter))).to_vec() {
+            if let Some(tx) = TransactionOp::of(&mut core.ops, key) {
+                tx.letter_is_gone(letter);
             }
         }
     }

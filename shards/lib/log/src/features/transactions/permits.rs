@@ -15,11 +15,12 @@ use queen_model::{
 };
 
 use super::{
+    Transactions,
     keys::{KeyPlan, KeyRows},
     transaction::TransactionOp,
 };
 use crate::{
-    Log,
+    features::Core,
     ops::operations::{Lock, OpKey, Wait},
 };
 
@@ -133,12 +134,18 @@ impl<'a> PermitPlanner<'a> {
     }
 }
 
-impl<T: Copy> Log<T> {
+impl Transactions {
     /// Locks the slots that a transaction's acquires have chosen. Locking all slots before the choice would let the holders
     /// of a busy semaphore starve every acquire.
     ///
     /// Returns false if one is locked. The transaction then waits for it without any lock, and starts again.
-    pub(crate) fn lock_chosen_slots(&mut self, key: OpKey, tx: &mut TransactionOp, plan: &KeyPlan) -> bool {
+    pub(crate) fn lock_chosen_slots(
+        &mut self,
+        core: &mut Core,
+        key: OpKey,
+        tx: &mut TransactionOp,
+        plan: &KeyPlan,
+    ) -> bool {
         for write in plan.writes.iter().filter(|write| &*write.name.namespace == permit::NAMESPACE) {
             let lock = Lock::Key(write.tenant, write.name.clone());
             if tx.locks.contains(&lock) {
@@ -146,8 +153,8 @@ impl<T: Copy> Log<T> {
             }
             if self.locks.is_held(&lock) {
                 tx.rows = None;
-                self.unlock(std::mem::take(&mut tx.locks));
-                self.ops.wait(key, Wait::Lock(lock));
+                self.unlock(core, std::mem::take(&mut tx.locks));
+                core.ops.wait(key, Wait::Lock(lock));
                 return false;
             }
             self.locks.take(lock.clone());

@@ -11,9 +11,10 @@ use queen_model::{
 
 use super::ledger::{Ledger, Limits, Settlement};
 use crate::{
-    Log,
+    core::Core,
     meter::tick,
     ops::{
+        feature::Feature,
         kind::{AckGroup, AckOp},
         operations::{OpKey, Wait},
     },
@@ -113,7 +114,7 @@ fn may_settle(span: &Span, named: Option<Option<LeaseId>>, origin: AckOrigin<'_>
     }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Whether acks of a cursor follow these rules. A run that was leased as a whole keeps its own.
     pub(crate) fn are_acks_shared(&self, CursorRef { group, partition, position }: CursorRef) -> bool {
         let has_run = position.lease.is_some() || position.next < position.run_end;

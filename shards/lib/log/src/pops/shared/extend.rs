@@ -10,8 +10,12 @@ use queen_model::{
 };
 
 use crate::{
-    Log, StepResult,
-    ops::{kind::RequeueCause, operations::OpKey},
+    core::Core,
+    ops::{
+        feature::Feature,
+        kind::RequeueCause,
+        operations::{OpKey, StepResult},
+    },
     pops::ack::CursorRef,
 };
 
@@ -31,7 +35,7 @@ impl SpanExtension {
     }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Ends a lease at one cursor without an ack. Returns whether nothing is left to do.
     pub(crate) fn requeue_spans(&mut self, key: OpKey, cursor: CursorRef, id: LeaseId, cause: RequeueCause) -> bool {
         let CursorRef { group, partition, .. } = cursor;

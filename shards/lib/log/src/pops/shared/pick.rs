@@ -13,10 +13,10 @@ use super::{
     write::Joiner,
 };
 use crate::{
-    Log,
+    core::Core,
     groups::group::CursorState,
     meter::tick,
-    ops::operations::OpKey,
+    ops::{feature::Feature, operations::OpKey},
     pops::{attempts::Allowance, delays::RECHECK_US},
     reads::{
         read_ahead::segments_from,
@@ -60,7 +60,7 @@ impl Picker {
     }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Picks messages within the limits of `range`. Returns `None` while the pop waits for a read, or for a write that clears
     /// the way.
     pub(crate) fn pick(

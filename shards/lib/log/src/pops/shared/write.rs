@@ -7,10 +7,12 @@ use queen_model::{request::Acked, row::DeadLetter};
 
 use super::ledger::Ledger;
 use crate::{
-    Log,
-    features::share::ShareJoiner,
+    core::Core,
     groups::group::CursorState,
-    ops::operations::{OpKey, Wait},
+    ops::{
+        feature::Feature,
+        operations::{OpKey, Wait},
+    },
     rows::table::{GroupSlot, PartitionSlot},
     writes::batch::WritePurpose,
 };
@@ -30,20 +32,20 @@ pub(crate) struct SharedWrite {
 pub(crate) enum Joiner {
     /// A group of acks, with their results if the write is stored.
     Acks { op: OpKey, group: usize, results: Vec<(usize, Acked)> },
-    /// The acks or the claim of a share group's member.
-    Share(OpKey, ShareJoiner),
+    /// A feature's operation, with a number by which that hears of the outcome.
+    Ticket(OpKey, usize),
     /// A pop, whose claims the batch lists, or an operation that waits for the cursor and then looks at it again.
     Other(OpKey),
 }
 
 impl Joiner {
     pub(crate) fn op(&self) -> OpKey {
-        let (Self::Acks { op, .. } | Self::Share(op, _) | Self::Other(op)) = self;
+        let (Self::Acks { op, .. } | Self::Ticket(op, _) | Self::Other(op)) = self;
         *op
     }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Whether a cursor has an open write, and no operator has changed it since.
     pub(crate) fn is_open(&self, group: GroupSlot, partition: PartitionSlot) -> bool {
         self.commits.shared((group, partition)).is_some()

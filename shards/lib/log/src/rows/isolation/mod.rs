@@ -19,7 +19,6 @@ use std::ops::Range;
 use queen_model::kafka::transactions::Visibility;
 
 use super::cache::Partition;
-use crate::Log;
 
 pub(crate) use self::aborted::AbortedCache;
 /// What a cached partition knows of the offsets that are hidden in it.
@@ -133,7 +132,7 @@ impl Partition {
 }
 
 #[cfg(feature = "invariants")]
-impl<T: Copy> Log<T> {
+impl<F: crate::ops::feature::Feature> crate::core::Core<F> {
     /// Each visibility fits its partition's end, and nothing is converted for readers of records that is not decided.
     pub(crate) fn check_isolation(&self) {
         for (_, partition) in self.cache.partitions() {

@@ -6,9 +6,10 @@ use queen_model::request::{Answer, Failure};
 
 use super::RowMemory;
 use crate::{
-    Log,
+    core::Core,
     meter::HashMap,
     ops::{
+        feature::Feature,
         kind::Kind,
         operations::{OpKey, Operations},
     },
@@ -31,21 +32,21 @@ pub(super) struct Admission {
 }
 
 /// How many partitions an operation names.
-fn width(kind: &Kind) -> usize {
+fn width(kind: &Kind<impl Feature>) -> usize {
     match kind {
         Kind::Push(push) => push.parts.len(),
         Kind::Ack(ack) => ack.groups.len(),
-        Kind::Transaction(tx) => tx.width(),
+
         Kind::Produce(produce) => produce.parts.len(),
         Kind::Fetch(fetch) => fetch.request.entries.len(),
         Kind::Consume(request) => request.entries.len(),
-        Kind::Share(share) => share.width(),
+        Kind::Feature(op) => op.width(),
         Kind::CreatePartitions(_, partitions) => partitions.len(),
         _ => 0,
     }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Suspends a client's new operation until there is room for its partitions, or refuses it if there never is.
     pub(crate) fn await_room(&mut self, key: OpKey) {
         let (width, fitting) = (width(&self.ops[key].kind), self.room.partitions_max());
@@ -62,7 +63,7 @@ impl<T: Copy> Log<T> {
 
 impl RowMemory {
     /// Notes that an operation has ended, or only waits for messages from now on.
-    pub(crate) fn leave<T>(&mut self, key: OpKey, ops: &mut Operations<T>) {
+    pub(crate) fn leave<F>(&mut self, key: OpKey, ops: &mut Operations<F>) {
         let admission = &mut self.admission;
         if let Some(width) = admission.running.remove(&key) {
             admission.width -= width;
@@ -70,7 +71,7 @@ impl RowMemory {
         }
     }
 
-    fn admit_waiting<T>(&mut self, ops: &mut Operations<T>) {
+    fn admit_waiting<F>(&mut self, ops: &mut Operations<F>) {
         let (fitting, admission) = (self.partitions_max(), &mut self.admission);
         while let Some(&(key, width)) = admission.waiting.front() {
             if ops.get(key).is_some() {
@@ -87,7 +88,7 @@ impl RowMemory {
 }
 
 #[cfg(feature = "invariants")]
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// The operations that wait for room. Checks that others are running whose end will let them in.
     pub(crate) fn awaiting_room(&self) -> impl Iterator<Item = OpKey> {
         let Admission { running, width, waiting } = &self.room.admission;

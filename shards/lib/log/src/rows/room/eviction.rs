@@ -16,9 +16,9 @@ use queen_model::{id::PartitionId, store::JobId};
 
 use super::{CURSOR_BYTES, EvictionState, PARTITION_BYTES, Total};
 use crate::{
-    Log,
+    core::Core,
     meter::HashSet,
-    ops::{operations::OpKey, waitlists::Awaited},
+    ops::{feature::Feature, operations::OpKey, waitlists::Awaited},
     rows::table::{GroupSlot, PartitionSlot, QueueSlot},
 };
 
@@ -73,7 +73,7 @@ impl EvictionState {
     }
 }
 
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// Evicts rows if they take too much.
     pub(crate) fn evict(&mut self) {
         let room = &self.room;

@@ -11,9 +11,12 @@ use queen_model::{kafka::producers::Producers, store::JobId};
 use self::{admission::Admission, eviction::Clock};
 use super::table::{GroupSlot, PartitionSlot, QueueSlot};
 use crate::{
-    Log,
+    core::Core,
     groups::scan::PAGE_ROWS,
-    ops::operations::{OpKey, Operations},
+    ops::{
+        feature::Feature,
+        operations::{OpKey, Operations},
+    },
 };
 
 /// The sizes of rows without their names, with their places in tables and indexes. That of a partition includes the
@@ -63,7 +66,7 @@ pub(crate) struct EvictionState {
 
 impl EvictionState {
     /// Keeps the row while an operation runs.
-    pub(crate) fn hold<T>(&mut self, key: OpKey, ops: &Operations<T>) {
+    pub(crate) fn hold<F>(&mut self, key: OpKey, ops: &Operations<F>) {
         self.idle_rounds = 0;
         if self.user.is_none_or(|user| key.serial() < user.serial()) || !self.is_held(ops) {
             self.user = Some(key);
@@ -79,7 +82,7 @@ impl EvictionState {
         (self.idle_rounds, self.changed_by) = (0, last_job);
     }
 
-    fn is_held<T>(&self, ops: &Operations<T>) -> bool {
+    fn is_held<F>(&self, ops: &Operations<F>) -> bool {
         self.user.and_then(|user| ops.get(user)).is_some_and(|op| !op.parked)
     }
 }
@@ -132,6 +135,14 @@ impl RowMemory {
             clock: Clock::default(),
             admission: Admission::default(),
         }
+    }
+
+    pub(crate) fn set_spare_bytes(&mut self, bytes: usize) {
+        (self.spare_bytes, self.bytes_max) = (self.spare_bytes.max(bytes), self.bytes_max.max(bytes));
+    }
+
+    pub(crate) fn limit_to(&mut self, partitions: usize) {
+        self.bytes_max = partitions * (PARTITION_BYTES + CURSOR_BYTES);
     }
 
     pub(crate) fn bytes(&self) -> usize {
@@ -198,25 +209,7 @@ impl RowMemory {
     }
 }
 
-impl<T: Copy> Log<T> {
-    /// Lets the rows of queues, partitions, groups and cursors take this many bytes beside the cache of segments. If that is
-    /// less than half of [`cache_bytes`](crate::LogConfig::cache_bytes), they take the rest from the cache.
-    pub fn set_spare_bytes(&mut self, bytes: usize) {
-        self.room.spare_bytes = self.room.spare_bytes.max(bytes);
-        self.room.bytes_max = self.room.bytes_max.max(bytes);
-    }
-
-    /// Lets those rows only take as much memory as this many partitions, for tests.
-    pub fn set_room_for_partitions(&mut self, partitions: usize) {
-        self.room.bytes_max = partitions * (PARTITION_BYTES + CURSOR_BYTES);
-    }
-
-    /// Returns the estimated size in bytes of those rows.
-    #[must_use]
-    pub fn row_bytes(&self) -> usize {
-        self.room.bytes()
-    }
-
+impl<F: Feature> Core<F> {
     pub(crate) fn hold_partition(&mut self, key: OpKey, partition: PartitionSlot) {
         self.cache[partition].eviction_state.hold(key, &self.ops);
     }
@@ -279,7 +272,7 @@ impl<T: Copy> Log<T> {
 }
 
 #[cfg(feature = "invariants")]
-impl<T: Copy> Log<T> {
+impl<F: Feature> Core<F> {
     /// The totals are the sums of what the rows are counted with.
     pub(crate) fn check_room(&self) {
         let groups = || self.groups.iter().map(|(_, group)| group);

@@ -6,7 +6,7 @@ use queen_model::{id::LeaseId, store::Load, transaction::Rollback};
 
 use super::{TransactionOp, Writes};
 use crate::{
-    Log,
+    features::Core,
     groups::group::Position,
     ops::operations::OpKey,
     pops::{
@@ -20,20 +20,20 @@ use crate::{
 /// one may have any size.
 const LETTER_BYTES_MIN: usize = 1024 * 1024;
 
-impl<T: Copy> Log<T> {
+impl TransactionOp {
     /// Decides the acks. Returns whether all are decided.
     pub(super) fn decide_all_acks(
         &mut self,
+        core: &mut Core,
         key: OpKey,
-        tx: &mut TransactionOp,
         writes: &mut Writes,
     ) -> Result<bool, Rollback> {
         let mut is_ready = true;
-        let (mut letter_bytes, bytes_max) = (0, (self.config.cache_bytes / 4).max(LETTER_BYTES_MIN));
-        for (request, acks) in tx.acks.iter_mut().enumerate() {
+        let (mut letter_bytes, bytes_max) = (0, (core.config.cache_bytes / 4).max(LETTER_BYTES_MIN));
+        for (request, acks) in self.acks.iter_mut().enumerate() {
             let mut results = acks.results.clone();
             for index in 0..acks.groups.len() {
-                let mut decision = self.decide_acks(key, acks, index, AckOrigin::Transaction(&tx.request.leases));
+                let mut decision = core.decide_acks(key, acks, index, AckOrigin::Transaction(&self.request.leases));
                 let (decided, letters) = match &mut decision {
                     AckDecision::Pending => {
                         is_ready = false;
@@ -61,8 +61,8 @@ impl<T: Copy> Log<T> {
                     AckDecision::Write(write) => writes.acks.push(*write),
                     AckDecision::Shared(shared) => {
                         is_ready &=
-                            !self.await_transactions_turn(key, (shared.cursor.partition, Some(shared.cursor.group)));
-                        self.add_shared_acks(&mut writes.acks, *shared);
+                            !core.await_transactions_turn(key, (shared.cursor.partition, Some(shared.cursor.group)));
+                        add_shared_acks(core, &mut writes.acks, *shared);
                     }
                     AckDecision::Pending | AckDecision::Refused(_) | AckDecision::Unchanged(_) => {}
                 }
@@ -79,28 +79,23 @@ impl<T: Copy> Log<T> {
 
     /// Checks the required leases. Those that no ack needs are guarded by a cursor that must not change. Returns whether
     /// all are checked.
-    pub(super) fn check_leases(
-        &mut self,
-        key: OpKey,
-        tx: &TransactionOp,
-        writes: &mut Writes,
-    ) -> Result<bool, Rollback> {
-        for (index, lease) in tx.request.leases.iter().enumerate() {
+    pub(super) fn check_leases(&self, core: &mut Core, key: OpKey, writes: &mut Writes) -> Result<bool, Rollback> {
+        for (index, lease) in self.request.leases.iter().enumerate() {
             let lost = Rollback::Lease { lease: index };
             let Some(lease) = *lease else { return Err(lost) };
             let guarded = writes.acks.iter().map(|write| &write.cursor).chain(&writes.guards);
-            if guarded.into_iter().any(|cursor| self.has_live_lease(cursor, lease)) {
+            if guarded.into_iter().any(|cursor| has_live_lease(core, cursor, lease)) {
                 continue;
             }
-            let Some(rows) = tx.leases.get(&lease) else {
-                self.read_own(key, Load::Lease { tenant: tx.tenant(), lease, among: self.leases.cursors(lease) });
+            let Some(rows) = self.leases.get(&lease) else {
+                core.read_own(key, Load::Lease { tenant: self.tenant(), lease, among: core.leases.cursors(lease) });
                 return Ok(false);
             };
             let mut guard = None;
             for row in rows {
-                match self.cursor_of(key, tx.tenant(), &row.group, row.partition) {
-                    Ok(Some(cursor)) if self.has_live_lease(&cursor, lease) => guard = Some(cursor),
-                    Ok(Some(cursor)) if !self.is_cursor_confirmed(key, cursor.group, cursor.partition) => {
+                match core.cursor_of(key, self.tenant(), &row.group, row.partition) {
+                    Ok(Some(cursor)) if has_live_lease(core, &cursor, lease) => guard = Some(cursor),
+                    Ok(Some(cursor)) if !core.is_cursor_confirmed(key, cursor.group, cursor.partition) => {
                         return Ok(false);
                     }
                     Ok(Some(_)) | Err(_) => {}
@@ -111,42 +106,42 @@ impl<T: Copy> Log<T> {
         }
         Ok(true)
     }
+}
 
-    fn has_live_lease(&self, CursorRef { group, partition, position }: &CursorRef, id: LeaseId) -> bool {
-        let (spans, now_us) = (self.decoded.decode(&self.groups[*group].spans.get(*partition)), self.now_us());
-        let in_spans = spans.iter().filter_map(|span| span.hold.live_lease(now_us));
-        position.live_lease(now_us).into_iter().chain(in_spans).any(|lease| lease.id == id)
-    }
+fn has_live_lease(core: &Core, CursorRef { group, partition, position }: &CursorRef, id: LeaseId) -> bool {
+    let (spans, now_us) = (core.decoded.decode(&core.groups[*group].spans.get(*partition)), core.now_us());
+    let in_spans = spans.iter().filter_map(|span| span.hold.live_lease(now_us));
+    position.live_lease(now_us).into_iter().chain(in_spans).any(|lease| lease.id == id)
+}
 
-    /// Adds acks to the write of their cursor, which those of another lease may have begun.
-    fn add_shared_acks(&mut self, writes: &mut Vec<AckWrite>, acks: SharedAcks) {
-        let CursorRef { group, partition, .. } = acks.cursor;
-        let begun = writes.iter().position(|write| (write.cursor.group, write.cursor.partition) == (group, partition));
-        let (mut ledger, mut dead) = match begun.map(|at| writes.remove(at)) {
-            Some(write) => (Ledger::of(&write.after, &write.spans, &self.decoded), write.dead),
-            None => (self.ledger(group, partition), Vec::new()),
-        };
-        acks.apply(&mut ledger);
-        dead.extend(acks.letters);
-        let write = AckWrite::new(acks.cursor, ledger.position(self.new_version()), None);
-        writes.push(AckWrite { spans: ledger.encode(&self.decoded), dead, ..write });
-    }
+/// Adds acks to the write of their cursor, which those of another lease may have begun.
+fn add_shared_acks(core: &mut Core, writes: &mut Vec<AckWrite>, acks: SharedAcks) {
+    let CursorRef { group, partition, .. } = acks.cursor;
+    let begun = writes.iter().position(|write| (write.cursor.group, write.cursor.partition) == (group, partition));
+    let (mut ledger, mut dead) = match begun.map(|at| writes.remove(at)) {
+        Some(write) => (Ledger::of(&write.after, &write.spans, &core.decoded), write.dead),
+        None => (core.ledger(group, partition), Vec::new()),
+    };
+    acks.apply(&mut ledger);
+    dead.extend(acks.letters);
+    let write = AckWrite::new(acks.cursor, ledger.position(core.new_version()), None);
+    writes.push(AckWrite { spans: ledger.encode(&core.decoded), dead, ..write });
+}
 
-    /// The write that changes nothing but a cursor's version.
-    pub(super) fn guard_write(&mut self, cursor: CursorRef) -> AckWrite {
-        let after = Position { version: self.new_version(), ..cursor.position };
-        let spans = self.groups[cursor.group].spans.get(cursor.partition);
-        AckWrite { spans, ..AckWrite::new(cursor, after, cursor.position.lease.map(kept)) }
-    }
+/// The write that changes nothing but a cursor's version.
+pub(super) fn guard_write(core: &mut Core, cursor: CursorRef) -> AckWrite {
+    let after = Position { version: core.new_version(), ..cursor.position };
+    let spans = core.groups[cursor.group].spans.get(cursor.partition);
+    AckWrite { spans, ..AckWrite::new(cursor, after, cursor.position.lease.map(kept)) }
+}
 
-    /// Plans a cursor write and locks the cursor.
-    pub(super) fn plan_bundled_cursor(&mut self, write: AckWrite) -> CursorPlan {
-        let AckWrite { cursor: CursorRef { group, partition, position }, after, lease, spans, dead, .. } = write;
-        self.lock_cursor(group, partition);
-        if self.groups[group].spans.has(partition) {
-            self.note_claimable((group, partition), &Ledger::of(&after, &spans, &self.decoded));
-        }
-        let plan = self.cursor_plan(group, partition, Some(position.version), after, lease, WritePurpose::Bundle);
-        CursorPlan { spans, dead, ..plan }
+/// Plans a cursor write and locks the cursor.
+pub(super) fn plan_bundled_cursor(core: &mut Core, write: AckWrite) -> CursorPlan {
+    let AckWrite { cursor: CursorRef { group, partition, position }, after, lease, spans, dead, .. } = write;
+    core.lock_cursor(group, partition);
+    if core.groups[group].spans.has(partition) {
+        core.note_claimable((group, partition), &Ledger::of(&after, &spans, &core.decoded));
     }
+    let plan = core.cursor_plan(group, partition, Some(position.version), after, lease, WritePurpose::Bundle);
+    CursorPlan { spans, dead, ..plan }
 }

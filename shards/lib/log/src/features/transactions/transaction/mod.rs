@@ -27,18 +27,24 @@ use queen_model::{
     transaction::{Committed, Rollback, TransactionOutcome, TransactionRequest},
 };
 
+use self::acks::{guard_write, plan_bundled_cursor};
 use super::{
+    Transactions,
     bundles::Member,
     keys::{self, KeyPlan, KeyRows},
 };
 use crate::{
-    Log, StepResult,
     appends::push::PartCheck,
-    features::timers::{Firing, TimerPlan},
+    features::{
+        Core,
+        bounds::counts::Bounds,
+        op::FeatureOp,
+        timers::{Firing, TimerPlan, ops::decide_timer_ops},
+    },
     meter::HashMap,
     ops::{
-        kind::{AckOp, Kind},
-        operations::{Lock, OpKey, Wait},
+        kind::AckOp,
+        operations::{Lock, OpKey, Operations, StepResult, Wait},
     },
     pops::ack::{AckWrite, CursorRef},
     rows::{resolve::Resolution, table::PartitionSlot},
@@ -114,7 +120,7 @@ struct Partial {
 
 /// What a transaction writes, once all its parts are decided.
 #[derive(Default)]
-struct Writes {
+pub(crate) struct Writes {
     /// The parts of the pushes that have new messages.
     parts: Vec<PartWrite>,
     /// The results of the others, with their places.
@@ -163,8 +169,14 @@ impl TransactionOp {
         }
     }
 
+    /// A transaction, unless it has ended or its step is running.
+    pub(crate) fn of(ops: &mut Operations<FeatureOp>, key: OpKey) -> Option<&mut Self> {
+        if let FeatureOp::Transaction(tx) = ops.feature(key)? { Some(tx) } else { None }
+    }
+
     /// A transaction that fires timers. Their messages begin a segment, so it joins no other bundle.
-    pub(crate) fn of_firing(request: TransactionRequest, firing: Firing) -> Self {
+    pub(crate) fn of_firing(firing: Firing) -> Self {
+        let request = firing.request();
         Self { firing: Some(Box::new(firing)), alone: true, ..Self::new(request) }
     }
 
@@ -264,6 +276,26 @@ impl TransactionOp {
             self.rows = Some(names.into_iter().zip(rows).inspect(|_| queen_coop::spend(1)).collect());
         }
     }
+
+    fn check_placement(&self, core: &Core) -> Result<(), Rollback> {
+        use queen_model::placement::Subject;
+        let tenant = self.tenant();
+        let queues = self.request.pushes.iter().map(|part| (Subject::Queue(&part.queue), &part.queue));
+        let timers = self.request.timers.ops.iter().map(|op| (Subject::Queue(&op.name().queue), &op.name().queue));
+        let keys = self.request.keys.iter().filter_map(|op| match op {
+            KeyOp::Get(name) | KeyOp::Write { name, .. } => Some(name),
+            KeyOp::GetMany { .. } | KeyOp::GetPrefix(_) => None,
+        });
+        let keys = keys.map(|name| (Subject::Key { namespace: &name.namespace, key: &name.key }, &name.key));
+        let mut first = None;
+        for (subject, name) in queues.chain(keys).chain(timers) {
+            let placement = (core.config.placement)(tenant, &subject);
+            if *first.get_or_insert(placement) != placement {
+                return Err(Rollback::Placement { name: Arc::clone(name) });
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Acks of the same partition without a lease get the lease that the others name, so that they are decided together.
@@ -275,11 +307,17 @@ fn with_one_lease(mut request: AckRequest) -> AckRequest {
     request
 }
 
-impl<T: Copy> Log<T> {
-    pub(crate) fn step_transaction(&mut self, key: OpKey, tx: &mut TransactionOp) -> StepResult {
+impl Transactions {
+    pub(crate) fn step_transaction(
+        &mut self,
+        core: &mut Core,
+        bounds: &mut Bounds,
+        key: OpKey,
+        tx: &mut TransactionOp,
+    ) -> StepResult {
         match tx.stage {
             Stage::Committing => return StepResult::Pending,
-            Stage::Reading => return self.read_for_answer(key, tx),
+            Stage::Reading => return self.read_for_answer(core, key, tx),
             Stage::Preparing if tx.has_dropped_pushes => {
                 return StepResult::Answer(Answer::Failed(Failure::Unavailable("another write came first".into())));
             }
@@ -287,31 +325,31 @@ impl<T: Copy> Log<T> {
         }
         if !tx.was_rejected
             && tx.locks.is_empty()
-            && let Some(until_us) = self.bundles.pause_until_us(self.mono_us)
+            && let Some(until_us) = self.bundles.pause_until_us(core.mono_us)
         {
-            self.deadlines.wake_at(until_us, key);
+            core.deadlines.wake_at(until_us, key);
             return StepResult::Pending;
         }
-        if let Some(step) = self.check_rights(key, tx) {
+        if let Some(step) = tx.check_rights(core, key) {
             return step;
         }
         let prepared = match tx.repeats {
-            Some(true) => self.prepare_repeated(key, tx),
-            _ => self.prepare(key, tx),
+            Some(true) => self.prepare_repeated(core, key, tx),
+            _ => self.prepare(core, key, tx),
         };
         match prepared {
             Ok(None) => StepResult::Pending,
             Ok(Some(writes)) => {
-                if let Some(step) = self.check_bounds_after_acks(key, tx, &writes) {
+                if let Some(step) = tx.check_bounds_after_acks(core, bounds, key, &writes) {
                     return step;
                 }
-                self.plan_transaction(key, tx, writes);
-                if tx.stage == Stage::Reading { self.read_for_answer(key, tx) } else { StepResult::Pending }
+                self.plan_transaction(core, key, tx, writes);
+                if tx.stage == Stage::Reading { self.read_for_answer(core, key, tx) } else { StepResult::Pending }
             }
             Err(rollback) => match tx.request.receipt.filter(|_| tx.repeats.is_none()) {
                 // What stands in the way may be this very request, whose answer was lost.
                 Some(receipt) => {
-                    self.read_own(key, Load::Receipt(tx.tenant(), receipt));
+                    core.read_own(key, Load::Receipt(tx.tenant(), receipt));
                     StepResult::Pending
                 }
                 None => StepResult::Answer(Answer::Transaction(TransactionOutcome::RolledBack(rollback))),
@@ -320,49 +358,49 @@ impl<T: Copy> Log<T> {
     }
 
     /// Decides what every part of a transaction does. Returns `None` while rows are being read or written.
-    fn prepare(&mut self, key: OpKey, tx: &mut TransactionOp) -> Result<Option<Writes>, Rollback> {
-        self.check_placement(tx)?;
+    fn prepare(&mut self, core: &mut Core, key: OpKey, tx: &mut TransactionOp) -> Result<Option<Writes>, Rollback> {
+        tx.check_placement(core)?;
         if let Some(letter) = tx.missing_letter {
             return Err(Rollback::Letter { letter });
         }
         if tx.locks.is_empty() {
-            let Some(locks) = self.lock(key, &tx.request, tx.firing.as_deref()) else { return Ok(None) };
+            let Some(locks) = self.lock(core, key, &tx.request, tx.firing.as_deref()) else { return Ok(None) };
             tx.locks = locks;
         }
         let mut writes = Writes::default();
         let mut is_ready = true;
         let names = keys::names_to_read(&tx.request.keys, tx.request.storage_left.is_some());
         if tx.rows.is_none() && !names.is_empty() {
-            self.read_keys(key, names);
+            self.read_keys(core, key, names);
             is_ready = false;
         } else {
             let none = KeyRows::default();
             let planned = keys::plan(tx.tenant(), &tx.request.keys, tx.rows.as_ref().unwrap_or(&none));
             writes.keys = planned.map_err(|(op, written)| Rollback::Key { op, written })?;
-            if !self.lock_chosen_slots(key, tx, &writes.keys) {
+            if !self.lock_chosen_slots(core, key, tx, &writes.keys) {
                 return Ok(None);
             }
         }
         let (tenant, held) = (tx.request.tenant, tx.timers.as_deref());
         let timers = match &mut tx.firing {
-            Some(firing) => self.decide_firing(key, firing, held)?,
+            Some(firing) => firing.decide_firing(core, key, held)?,
             None if tx.request.timers.ops.is_empty() => Some(TimerPlan::default()),
-            None => self.decide_timer_ops(key, tenant, &tx.request.timers, held, tx.was_rejected)?,
+            None => decide_timer_ops(core, key, tenant, &tx.request.timers, held, tx.was_rejected)?,
         };
         let Some(timers) = timers else { return Ok(None) };
         writes.timers = timers;
         if is_ready {
             tx.check_growth(&writes)?;
         }
-        is_ready &= self.decide_all_acks(key, tx, &mut writes)?;
+        is_ready &= tx.decide_all_acks(core, key, &mut writes)?;
         if is_ready && !writes.timers.writes.is_empty() {
             let acks = tx.acks.iter().flat_map(|acks| &acks.request.acks).zip(writes.results.iter().flatten());
-            self.follow_acks(&mut writes.timers, acks);
+            writes.timers.follow_acks(core, acks);
         }
-        is_ready &= self.decide_stream(key, tx, &mut writes)?;
-        is_ready &= self.check_leases(key, tx, &mut writes)?;
+        is_ready &= tx.decide_stream(core, key, &mut writes)?;
+        is_ready &= tx.check_leases(core, key, &mut writes)?;
         for (index, part) in tx.request.pushes.iter().enumerate() {
-            let mut check = self.check_bundled_part(key, tx, part, is_ready);
+            let mut check = self.check_bundled_part(core, key, tx, part, is_ready);
             if let (PartCheck::Ready(_, known), Some(firing)) = (&mut check, &tx.firing) {
                 firing.ignore_acked_originals(known);
             }
@@ -372,14 +410,14 @@ impl<T: Copy> Log<T> {
                 PartCheck::Ready(partition, known) => match known.iter().position(Option::is_some) {
                     None => writes.parts.push(PartWrite { index, partition, known }),
                     // The store may have lost the original, or another broker may have shortened the window.
-                    Some(_) if !(self.is_confirmed(key, partition) && self.are_options_confirmed(key, partition)) => {
+                    Some(_) if !(core.is_confirmed(key, partition) && core.are_options_confirmed(key, partition)) => {
                         is_ready = false;
                     }
                     Some(message) if !tx.request.skips_duplicates => {
                         return Err(Rollback::Duplicate { part: index, message });
                     }
                     Some(_) if known.iter().all(Option::is_some) => {
-                        let (number, messages) = (self.cache[partition].number, duplicates(&known));
+                        let (number, messages) = (core.cache[partition].number, duplicates(&known));
                         writes.duplicates.push((index, PushPartResult { number, messages, ..Default::default() }));
                     }
                     Some(_) => writes.parts.push(PartWrite { index, partition, known }),
@@ -389,51 +427,38 @@ impl<T: Copy> Log<T> {
         Ok(is_ready.then_some(writes))
     }
 
-    fn check_placement(&self, tx: &TransactionOp) -> Result<(), Rollback> {
-        use queen_model::placement::Subject;
-        let tenant = tx.tenant();
-        let queues = tx.request.pushes.iter().map(|part| (Subject::Queue(&part.queue), &part.queue));
-        let timers = tx.request.timers.ops.iter().map(|op| (Subject::Queue(&op.name().queue), &op.name().queue));
-        let keys = tx.request.keys.iter().filter_map(|op| match op {
-            KeyOp::Get(name) | KeyOp::Write { name, .. } => Some(name),
-            KeyOp::GetMany { .. } | KeyOp::GetPrefix(_) => None,
-        });
-        let keys = keys.map(|name| (Subject::Key { namespace: &name.namespace, key: &name.key }, &name.key));
-        let mut first = None;
-        for (subject, name) in queues.chain(keys).chain(timers) {
-            let placement = (self.config.placement)(tenant, &subject);
-            if *first.get_or_insert(placement) != placement {
-                return Err(Rollback::Placement { name: Arc::clone(name) });
-            }
-        }
-        Ok(())
-    }
-
     /// Checks one part of a transaction's pushes. With `reserves`, ordinary pushes to the partition wait if this one has
     /// to: only the partition is missing.
-    fn check_bundled_part(&mut self, key: OpKey, tx: &TransactionOp, part: &PushPart, reserves: bool) -> PartCheck {
-        let partition = match self.resolve_part(key, tx.tenant(), part) {
+    fn check_bundled_part(
+        &mut self,
+        core: &mut Core,
+        key: OpKey,
+        tx: &TransactionOp,
+        part: &PushPart,
+        reserves: bool,
+    ) -> PartCheck {
+        let partition = match core.resolve_part(key, tx.tenant(), part) {
             Resolution::Found(partition) => partition,
             Resolution::Pending => return PartCheck::Pending,
             Resolution::Absent => return PartCheck::QueueGone,
         };
         let open = self.bundles.open_append(partition);
         let can_join = open.is_some_and(|open| !tx.alone && !open.is_full() && !open.has_any_id(&part.records));
-        if !can_join && self.cache[partition].inflight.any() {
+        if !can_join && core.cache[partition].inflight.any() {
             if reserves {
-                self.cache[partition].inflight.reserve(key);
+                core.cache[partition].inflight.reserve(key);
             }
-            self.ops.wait(key, Wait::Append(partition));
+            core.ops.wait(key, Wait::Append(partition));
             return PartCheck::Pending;
         }
-        if !can_join && self.yield_to_other_brokers(key, partition, false) {
+        if !can_join && core.yield_to_other_brokers(key, partition, false) {
             return PartCheck::Pending;
         }
-        self.check_ids(key, partition, &part.records)
+        core.check_ids(key, partition, &part.records)
     }
 
     /// Adds a transaction's writes to a bundle. Without any, it is committed already.
-    fn plan_transaction(&mut self, key: OpKey, tx: &mut TransactionOp, writes: Writes) {
+    fn plan_transaction(&mut self, core: &mut Core, key: OpKey, tx: &mut TransactionOp, writes: Writes) {
         let Writes { parts, duplicates, mut acks, guards, new_cursors, state, keys, timers, results } = writes;
         let is_repeated = tx.repeats == Some(true);
         tx.keys = keys;
@@ -451,20 +476,20 @@ impl<T: Copy> Log<T> {
                 || asks_to_write
                 || [tx.acks.len(), tx.request.pushes.len(), tx.request.timers.ops.len()] != [0; 3];
             tx.stage = Stage::Reading;
-            self.unlock(mem::take(&mut tx.locks));
+            self.unlock(core, mem::take(&mut tx.locks));
             return;
         }
-        let now_us = self.now_us();
+        let now_us = core.now_us();
         let mut plan = self.bundles.take_merged(parts.iter().map(|part| part.partition));
         let mut places: HashMap<_, _> = plan.appends.iter().map(|append| append.partition).zip(0..).collect();
         for PartWrite { index, partition, known } in parts {
             let part = &tx.request.pushes[index];
             let at = *places.entry(partition).or_insert_with(|| {
-                plan.appends.push(self.begin_bundled_append(partition));
+                plan.appends.push(begin_bundled_append(core, partition));
                 plan.appends.len() - 1
             });
-            let row = &self.cache[partition];
-            let across_pushes = self.cache[row.queue].row.options.dedup_window_s > 0;
+            let row = &core.cache[partition];
+            let across_pushes = core.cache[row.queue].row.options.dedup_window_s > 0;
             let append = &mut plan.appends[at];
             let first = match (across_pushes, &tx.firing) {
                 (true, _) => 0,
@@ -480,13 +505,13 @@ impl<T: Copy> Log<T> {
             append.planned_us = now_us;
             append.parts.push(PartPlan { op: key, part: index, messages });
         }
-        let renewed = acks.iter_mut().filter_map(|write| self.renew_with(write)).collect();
-        self.renew_other_partitions(tx.tenant(), renewed);
-        acks.extend(guards.into_iter().map(|cursor| self.guard_write(cursor)));
-        let mut cursors: Vec<_> = acks.into_iter().map(|write| self.plan_bundled_cursor(write)).collect();
+        let renewed = acks.iter_mut().filter_map(|write| core.renew_with(write)).collect();
+        core.renew_other_partitions(tx.tenant(), renewed);
+        acks.extend(guards.into_iter().map(|cursor| guard_write(core, cursor)));
+        let mut cursors: Vec<_> = acks.into_iter().map(|write| plan_bundled_cursor(core, write)).collect();
         for (CursorRef { group, partition, position }, lease) in new_cursors {
-            self.lock_cursor(group, partition);
-            cursors.push(self.cursor_plan(group, partition, None, position, Some(lease), WritePurpose::Bundle));
+            core.lock_cursor(group, partition);
+            cursors.push(core.cursor_plan(group, partition, None, position, Some(lease), WritePurpose::Bundle));
         }
         plan.members.push(Member {
             op: key,
@@ -508,22 +533,15 @@ impl<T: Copy> Log<T> {
         }
         tx.stage = Stage::Committing;
     }
+}
 
-    /// Starts a segment of a bundle. No other segment of the partition is being built or committed.
-    fn begin_bundled_append(&mut self, key: PartitionSlot) -> AppendPlan {
-        let mark = self.new_version();
-        let partition = &mut self.cache[key];
-        let follows = partition.inflight.begin(Route::Plain);
-        debug_assert!(follows.is_none(), "the partition is free");
-        AppendPlan::new(key, partition, None, mark)
-    }
-
-    pub(crate) fn transaction(&mut self, key: OpKey) -> Option<&mut TransactionOp> {
-        match &mut self.ops.get_mut(key)?.kind {
-            Kind::Transaction(tx) => Some(tx),
-            _ => None,
-        }
-    }
+/// Starts a segment of a bundle. No other segment of the partition is being built or committed.
+fn begin_bundled_append(core: &mut Core, key: PartitionSlot) -> AppendPlan {
+    let mark = core.new_version();
+    let partition = &mut core.cache[key];
+    let follows = partition.inflight.begin(Route::Plain);
+    debug_assert!(follows.is_none(), "the partition is free");
+    AppendPlan::new(key, partition, None, mark)
 }
 
 fn duplicates(known: &[Option<(u64, i64)>]) -> Vec<Pushed> {

@@ -11,13 +11,16 @@ use queen_model::{
 
 use super::{Partial, TransactionOp, Writes, duplicates};
 use crate::{
-    Log, StepResult,
     features::{
-        timers::TimerPlan,
-        transactions::keys::{self, KeyPlan},
+        Core,
+        timers::{TimerPlan, ops::read_timers},
+        transactions::{
+            Transactions,
+            keys::{self, KeyPlan},
+        },
     },
     meter::HashMap,
-    ops::operations::OpKey,
+    ops::operations::{OpKey, StepResult},
     rows::resolve::Resolution,
 };
 
@@ -27,27 +30,32 @@ const READ_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Number of keys that one read of several keys asks for at a time. Their values fit into [`READ_BYTES_MAX`].
 const KEYS_AT_ONCE: usize = 64;
 
-impl<T: Copy> Log<T> {
+impl Transactions {
     /// The results of a request that was committed before: its pushes are duplicates, its acks change nothing, and its
     /// keys and timers show what they hold now. Returns `None` while rows are being read.
-    pub(super) fn prepare_repeated(&mut self, key: OpKey, tx: &mut TransactionOp) -> Result<Option<Writes>, Rollback> {
+    pub(super) fn prepare_repeated(
+        &mut self,
+        core: &mut Core,
+        key: OpKey,
+        tx: &mut TransactionOp,
+    ) -> Result<Option<Writes>, Rollback> {
         let names = keys::names_to_read(&tx.request.keys, true);
         if tx.rows.is_none() && !names.is_empty() {
-            self.read_keys(key, names);
+            self.read_keys(core, key, names);
             return Ok(None);
         }
         let timers = match (&tx.request.timers.ops[..], &tx.timers) {
             ([], _) => TimerPlan::default(),
             (ops, Some(held)) => TimerPlan::repeated(ops, held),
             (ops, None) => {
-                self.read_timers(key, tx.tenant(), ops);
+                read_timers(core, key, tx.tenant(), ops);
                 return Ok(None);
             }
         };
         let mut pushes = Vec::with_capacity(tx.request.pushes.len());
         for part in &tx.request.pushes {
-            let partition = match self.resolve_queue(key, tx.tenant(), &part.queue, false) {
-                Resolution::Found(queue) => self.resolve_pushed(key, queue, &part.partition, false),
+            let partition = match core.resolve_queue(key, tx.tenant(), &part.queue, false) {
+                Resolution::Found(queue) => core.resolve_pushed(key, queue, &part.partition, false),
                 Resolution::Pending => Resolution::Pending,
                 Resolution::Absent => Resolution::Absent,
             };
@@ -55,8 +63,8 @@ impl<T: Copy> Log<T> {
                 Resolution::Pending => return Ok(None),
                 Resolution::Absent => (0, vec![None; part.records.len()]),
                 Resolution::Found(partition) => {
-                    let Some(known) = self.known_ids(key, partition, &part.records) else { return Ok(None) };
-                    (self.cache[partition].number, known)
+                    let Some(known) = core.known_ids(key, partition, &part.records) else { return Ok(None) };
+                    (core.cache[partition].number, known)
                 }
             };
             let number = if known.iter().all(Option::is_some) { number } else { 0 };
@@ -80,7 +88,7 @@ impl<T: Copy> Log<T> {
     }
 
     /// Reads several keys, one operation after the other, and answers when all are read.
-    pub(super) fn read_for_answer(&mut self, key: OpKey, tx: &mut TransactionOp) -> StepResult {
+    pub(super) fn read_for_answer(&mut self, core: &mut Core, key: OpKey, tx: &mut TransactionOp) -> StepResult {
         let tenant = tx.tenant();
         while let Some(index) = tx.keys.results.iter().position(Option::is_none) {
             let left = READ_BYTES_MAX.saturating_sub(tx.read_bytes);
@@ -89,7 +97,7 @@ impl<T: Copy> Log<T> {
                     KeyResult::Page { rows: Vec::new(), truncated: true, next_after: range.after.clone() }
                 }
                 KeyOp::GetPrefix(range) => {
-                    self.read_own(key, Load::KeyPage { tenant, range: tx.next_range(range), max_bytes: left as u32 });
+                    core.read_own(key, Load::KeyPage { tenant, range: tx.next_range(range), max_bytes: left as u32 });
                     return StepResult::Pending;
                 }
                 KeyOp::GetMany { namespace, keys } => {
@@ -97,7 +105,7 @@ impl<T: Copy> Log<T> {
                     if asked < keys.len() && left > 0 {
                         let next = &keys[asked..keys.len().min(asked + KEYS_AT_ONCE)];
                         let name = |key: &Arc<str>| KeyName { namespace: Arc::clone(namespace), key: Arc::clone(key) };
-                        self.read_keys(key, next.iter().map(name).collect());
+                        self.read_keys(core, key, next.iter().map(name).collect());
                         tx.partial.asked += next.len();
                         return StepResult::Pending;
                     }
@@ -109,8 +117,8 @@ impl<T: Copy> Log<T> {
             tx.partial = Partial::default();
         }
         let keys = mem::take(&mut tx.keys.results).into_iter().flatten().collect();
-        self.add_routing(key, tenant, &tx.request.pushes, &mut tx.results.pushes);
-        self.add_timer_routing(tenant, &tx.request.timers.ops, &mut tx.results.timers);
+        core.add_routing(key, tenant, &tx.request.pushes, &mut tx.results.pushes);
+        core.add_timer_routing(tenant, &tx.request.timers.ops, &mut tx.results.timers);
         let committed = Committed { keys, ..mem::take(&mut tx.results) };
         StepResult::Answer(Answer::Transaction(TransactionOutcome::Committed(committed)))
     }

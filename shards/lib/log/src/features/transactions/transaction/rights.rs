@@ -12,47 +12,14 @@ use queen_model::{
 
 use super::TransactionOp;
 use crate::{
-    Log, StepResult,
+    features::Core,
     meter::{HashSet, tick},
-    ops::operations::OpKey,
+    ops::operations::{OpKey, StepResult},
     rights::required_queues,
 };
 
 /// Number of keys that are read at a time once some have turned out to be hidden.
 const SCAN_KEYS: u32 = 1000;
-
-impl<T: Copy> Log<T> {
-    /// Checks the rows that have been read so far. Each step begins with this, so nothing is planned on other rows.
-    pub(super) fn check_rights(&mut self, key: OpKey, tx: &mut TransactionOp) -> Option<StepResult> {
-        let (tenant, request) = (tx.tenant(), &tx.request);
-        let clearance = &request.clearance;
-        if !clearance.is_limited() {
-            return self.require_queues(key, tenant, required_queues(&request.pushes));
-        }
-        let schedules = request.timers.ops.iter().filter(|op| matches!(op, TimerOp::Schedule { .. }));
-        let schedules = schedules.inspect(|_| tick()).map(TimerOp::name);
-        // A timer creates its queue when it fires, and no client is there to be refused then.
-        let of_timers = schedules.clone().map(|name| &name.queue).filter(|queue| !clearance.may_create(queue));
-        let leased = tx.leases.values().flatten().map(|row| (row.partition, &*row.group));
-        let step = self
-            .require_queues(key, tenant, required_queues(&request.pushes).chain(of_timers))
-            .or_else(|| tx.acks.iter_mut().find_map(|acks| self.check_acked_queues(key, acks)))
-            .or_else(|| self.check_leased(key, tenant, leased, clearance));
-        if step.is_some() || tx.repeats == Some(true) {
-            return step;
-        }
-        let pending: HashSet<_> = tx.timers.as_ref()?.rows.iter().map(|row| &row.name).collect();
-        let mut replaced = schedules.filter(|name| pending.contains(name));
-        let refused = replaced.find(|name| !clearance.allows(Operation::Read, Resource::Topic(&name.queue)))?;
-        // The timer may be that of this very request, whose answer was lost.
-        if let Some(receipt) = request.receipt.filter(|_| tx.repeats.is_none()) {
-            self.read_own(key, Load::Receipt(tenant, receipt));
-            return Some(StepResult::Pending);
-        }
-        let what = format_args!("{} to replace a timer", Resource::Topic(&refused.queue));
-        Some(Failure::needs(Operation::Read, what).into())
-    }
-}
 
 impl TransactionOp {
     /// What to read next for a page of keys.
@@ -90,5 +57,36 @@ impl TransactionOp {
             partial.page.push(row);
         }
         (!has_more || partial.scanned.is_none()).then(|| (mem::take(partial).page, false))
+    }
+
+    /// Checks the rows that have been read so far. Each step begins with this, so nothing is planned on other rows.
+    pub(super) fn check_rights(&mut self, core: &mut Core, key: OpKey) -> Option<StepResult> {
+        let (tenant, request) = (self.tenant(), &self.request);
+        let clearance = &request.clearance;
+        if !clearance.is_limited() {
+            return core.require_queues(key, tenant, required_queues(&request.pushes));
+        }
+        let schedules = request.timers.ops.iter().filter(|op| matches!(op, TimerOp::Schedule { .. }));
+        let schedules = schedules.inspect(|_| tick()).map(TimerOp::name);
+        // A timer creates its queue when it fires, and no client is there to be refused then.
+        let of_timers = schedules.clone().map(|name| &name.queue).filter(|queue| !clearance.may_create(queue));
+        let leased = self.leases.values().flatten().map(|row| (row.partition, &*row.group));
+        let step = core
+            .require_queues(key, tenant, required_queues(&request.pushes).chain(of_timers))
+            .or_else(|| self.acks.iter_mut().find_map(|acks| core.check_acked_queues(key, acks)))
+            .or_else(|| core.check_leased(key, tenant, leased, clearance));
+        if step.is_some() || self.repeats == Some(true) {
+            return step;
+        }
+        let pending: HashSet<_> = self.timers.as_ref()?.rows.iter().map(|row| &row.name).collect();
+        let mut replaced = schedules.filter(|name| pending.contains(name));
+        let refused = replaced.find(|name| !clearance.allows(Operation::Read, Resource::Topic(&name.queue)))?;
+        // The timer may be that of this very request, whose answer was lost.
+        if let Some(receipt) = request.receipt.filter(|_| self.repeats.is_none()) {
+            core.read_own(key, Load::Receipt(tenant, receipt));
+            return Some(StepResult::Pending);
+        }
+        let what = format_args!("{} to replace a timer", Resource::Topic(&refused.queue));
+        Some(Failure::needs(Operation::Read, what).into())
     }
 }
