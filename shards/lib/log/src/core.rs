@@ -26,9 +26,9 @@ use crate::{
         waitlists::Waitlists,
     },
     peers::{log_ends::DeferredEnds, refresh::Refresh, starts::RecentStarts},
+    picker::decoded::DecodedSpans,
     pops::{
-        ack_retries::LateAcks, herd::Herd, leases::Leases, listings::Listings, moving::MovingCursors,
-        renewal::Renewals, shared::decoded::DecodedSpans,
+        ack_retries::LateAcks, herd::Herd, leases::Leases, listings::Listings, moving::MovingCursors, renewal::Renewals,
     },
     reads::{answer_room::AnswerRoom, read_ahead::ReadAhead},
     reports::Reports,

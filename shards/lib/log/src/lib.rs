@@ -29,6 +29,7 @@ mod api;
 mod appends;
 mod changed_queues;
 mod core;
+mod picker;
 
 mod features;
 mod groups;

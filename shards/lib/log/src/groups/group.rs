@@ -11,7 +11,7 @@ use std::{collections::VecDeque, sync::Arc};
 use queen_coop as coop;
 use queen_model::{
     delay::Delay,
-    row::{CursorRow, Failures, GroupRow, Lease},
+    row::{CursorRow, GroupRow},
     spans::Spans,
     store::JobId,
 };
@@ -20,6 +20,7 @@ use super::{scan::Scan, timed::Timed};
 use crate::{
     meter::HashMap,
     ops::operations::OpKey,
+    picker::run::Position,
     pops::shared::cached::CachedSpans,
     rows::{
         cache::{Partition, Queue},
@@ -105,36 +106,6 @@ pub(crate) enum CursorState {
     Absent { start: Option<u64> },
     /// It exists.
     Row(Position),
-}
-
-/// A cursor's row without its key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Position {
-    pub(crate) version: i64,
-    pub(crate) next: u64,
-    pub(crate) run_end: u64,
-    pub(crate) lease: Option<Lease>,
-    pub(crate) failures: Failures,
-    pub(crate) consumed: u64,
-}
-
-impl Position {
-    /// The lease, unless it has expired.
-    pub(crate) fn live_lease(&self, now_us: i64) -> Option<Lease> {
-        self.lease.filter(|lease| lease.until_us > now_us)
-    }
-
-    /// The delay, unless it is over or its message lies below the start of the log.
-    pub(crate) fn live_delay(&self, log_start: u64, now_us: i64) -> Option<Delay> {
-        Some(self.failures.delay).filter(|delay| delay.holds(log_start, now_us))
-    }
-}
-
-impl From<&CursorRow> for Position {
-    fn from(row: &CursorRow) -> Self {
-        let CursorRow { version, next, run_end, lease, failures, consumed, .. } = *row;
-        Self { version, next, run_end, lease, failures, consumed }
-    }
 }
 
 /// The list of candidates that a partition is in.

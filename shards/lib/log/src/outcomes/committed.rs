@@ -10,12 +10,13 @@ use queen_model::{
 
 use crate::{
     core::Core,
-    groups::group::{CursorState, Position},
+    groups::group::CursorState,
     ops::{
         feature::{Event, Feature},
         kind::{AckState, Kind},
         operations::{OpKey, Wait},
     },
+    picker::run::Position,
     rows::table::{GroupSlot, PartitionSlot},
     writes::{
         batch::{CursorPlan, Plan, PopPlan, RunPlan, WritePurpose},

@@ -21,17 +21,20 @@ use queen_model::{
 use super::{
     ack_retries::Retries,
     ack_search::{AckSearch, AckTarget},
-    settle::{CursorUpdate, apply_acks},
     shared::{ack::SharedAcks, write::Joiner},
 };
 use crate::{
     core::Core,
-    groups::group::{CursorState, Position},
+    groups::group::CursorState,
     meter::{HashMap, tick},
     ops::{
         feature::Feature,
         kind::{AckGroup, AckOp, AckState, RequeueCause, RequeueOp},
         operations::{OpKey, StepResult, Wait},
+    },
+    picker::{
+        Limits,
+        run::{CursorUpdate, Position, apply_acks},
     },
     reads::read_ahead::segment_at,
     rows::{
@@ -234,7 +237,7 @@ impl<F: Feature> Core<F> {
             return AckDecision::Unchanged(results.collect());
         }
         let queue = &self.cache.queue_of(partition).row.options;
-        let update = apply_acks(&position, position.retry_limit(queue, &acks), &acks);
+        let update = apply_acks(&position, position.retry_limit(Limits::of(queue), &acks), &acks);
         // Whoever asks for a dead letter gets one, even if the queue keeps none of its own accord.
         let is_asked_for = |offset: &u64| acks.contains(&(*offset, AckStatus::Dead));
         let keeps_dead = queue.keeps_dead_letters();

@@ -17,13 +17,12 @@ use queen_model::{
     store::Load,
 };
 
-use super::shared::ledger::Ledger;
 use crate::{
     appends::ids::Lookup,
     core::Core,
-    groups::group::Position,
     meter::{HashMap, tick},
     ops::{feature::Feature, operations::OpKey},
+    picker::{ledger::Ledger, run::Position},
     reads::read_ahead::segments_from,
     rows::{
         cache::{CachedSegment, Partition},

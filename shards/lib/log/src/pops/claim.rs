@@ -14,8 +14,9 @@ use queen_model::{
 use super::{renewal, shared::pick::Picks};
 use crate::{
     core::Core,
-    groups::group::{CursorState, Position},
+    groups::group::CursorState,
     ops::{feature::Feature, kind::Kind, operations::OpKey},
+    picker::run::Position,
     rows::table::{GroupSlot, PartitionSlot},
     writes::{
         batch::{PopPlan, RunPlan, WritePurpose},
@@ -34,7 +35,7 @@ pub(crate) struct Claim {
     pub(crate) slices: Vec<Slice>,
     pub(crate) messages: u64,
     pub(crate) bytes: usize,
-    /// Whether it is a [last attempt](super::attempts::Allowance::LastAttempt).
+    /// Whether it is a [last attempt](crate::picker::Verdict::Alone).
     pub(crate) is_alone: bool,
     /// What else it has found, if leases are per message.
     pub(crate) picks: Option<Box<Picks>>,

@@ -9,15 +9,15 @@ use queen_model::{
     row::Failures,
 };
 
-use super::{
-    ack::CursorRef,
-    ack_search::AckTarget,
-    settle::{CursorUpdate, Retried},
-};
+use super::{ack::CursorRef, ack_search::AckTarget};
 use crate::{
     core::Core,
     groups::group::CursorState,
     ops::{feature::Feature, operations::OpKey},
+    picker::{
+        self,
+        run::{CursorUpdate, Retried},
+    },
     reads::read_ahead::segment_at,
     rows::table::{GroupSlot, PartitionSlot},
 };
@@ -54,10 +54,9 @@ impl<F: Feature> Core<F> {
         let Some(retried) = update.retried.or_else(|| behind_dead(update.dead?)) else { return failures };
         let own = found.iter().filter(|(_, target)| *target == AckTarget::InRun(retried.offset));
         let own = own.map(|&(item, _)| &acks[item]).filter(|ack| ack.status != AckStatus::Completed);
-        let delay_ms = match (own.filter_map(|ack| ack.retry_after_ms).max(), retried.nth_failure) {
-            (Some(named_ms), _) => named_ms.into(),
-            (None, Some(nth)) => self.delay_by_options_ms(cursor.partition, nth),
-            (None, None) => return failures,
+        let named_ms = own.filter_map(|ack| ack.retry_after_ms).max().map(u64::from);
+        let Some(delay_ms) = self.retry_delay_ms(cursor.partition, named_ms, retried.nth_failure) else {
+            return failures;
         };
         let until_us = self.delay_end_us(delay_ms);
         let new = if delay_ms == 0 { Delay::NONE } else { Delay { offset: retried.offset, until_us } };
@@ -71,10 +70,15 @@ impl<F: Feature> Core<F> {
         self.clock.latest_us(self.mono_us).saturating_add_unsigned(delay_ms * 1000)
     }
 
-    pub(crate) fn delay_by_options_ms(&mut self, partition: PartitionSlot, nth_failure: i64) -> u64 {
+    pub(crate) fn retry_delay_ms(
+        &mut self,
+        partition: PartitionSlot,
+        named_ms: Option<u64>,
+        nth: Option<i64>,
+    ) -> Option<u64> {
         let options = &self.cache.queue_of(partition).row.options;
-        let (backoff, fixed_ms) = (options.backoff, if self.has_job_options { options.fixed_delay_ms() } else { 0 });
-        if backoff.is_on() { backoff.delay_ms(nth_failure, self.draw()) } else { fixed_ms }
+        let of_queue = (options.backoff, if self.has_job_options { options.fixed_delay_ms() } else { 0 });
+        picker::delay_ms(named_ms, nth, of_queue, || self.draw())
     }
 
     /// Checks the delay of an available partition. It only has one if compaction may have removed the message, which

@@ -3,7 +3,6 @@
 pub(crate) mod ack;
 pub(crate) mod ack_retries;
 pub(crate) mod ack_search;
-pub(crate) mod attempts;
 mod claim;
 pub(crate) mod delays;
 pub(crate) mod discovery;
@@ -18,7 +17,6 @@ mod pass;
 mod pop;
 pub(crate) mod progress;
 pub(crate) mod renewal;
-mod settle;
 pub(crate) mod shared;
 mod targets;
 mod unclaim;

@@ -1,4 +1,4 @@
-//! Moves a cursor past offsets that a pop cannot deliver.
+//! Moves a cursor past what a pop cannot or may not deliver.
 
 use std::sync::Arc;
 
@@ -8,13 +8,14 @@ use queen_model::{
     segment::Segment,
 };
 
+use super::ack::CursorRef;
 use crate::{
     core::Core,
-    groups::group::Position,
     ops::{
         feature::Feature,
         operations::{OpKey, Wait},
     },
+    picker::run::Position,
     rows::table::{GroupSlot, PartitionSlot},
     writes::batch::WritePurpose,
 };
@@ -82,5 +83,43 @@ impl<F: Feature> Core<F> {
         let tag = self.plan_cursor(group, partition, expect, after, None, WritePurpose::Internal { op: key });
         self.ops.wait(key, Wait::Cursor(group, partition));
         tag
+    }
+
+    /// The dead letter of a cached message that has used up the delivery limit, if its queue keeps any.
+    pub(crate) fn letter_of_used_up(
+        &mut self,
+        cursor: (GroupSlot, PartitionSlot),
+        offset: u64,
+        deliveries: i64,
+    ) -> Option<DeadLetter> {
+        self.cache.queue_of(cursor.1).row.options.keeps_dead_letters().then(|| {
+            let error = format!("Delivery limit reached: not completed in {deliveries} deliveries");
+            self.letter_of(cursor, offset, deliveries - 1, error)
+        })
+    }
+
+    /// Moves a cursor past a cached message that has used up the delivery limit. The pop waits for that.
+    pub(crate) fn give_up(&mut self, key: OpKey, cursor: CursorRef, offset: u64) {
+        let CursorRef { group, partition, position } = cursor;
+        if !self.are_options_confirmed(key, partition) {
+            return;
+        }
+        let letter = self.letter_of_used_up((group, partition), offset, position.failures.attempts(offset));
+        let (row, reader) = (&self.cache[partition], Some(&*self.groups[group].name));
+        let next = row.past_gaps_for(offset + 1, reader);
+        let passed = row.count_messages_for(position.next..offset + 1, reader);
+        let after = Position {
+            version: self.new_version(),
+            next,
+            run_end: position.run_end.max(next),
+            lease: None,
+            failures: position.failures_at(next),
+            consumed: position.consumed + passed,
+        };
+        let purpose = WritePurpose::Internal { op: key };
+        let tag = self.plan_cursor(group, partition, Some(position.version), after, None, purpose);
+        self.counters.dead += u64::from(letter.is_some());
+        self.commits.add_letters(tag, letter);
+        self.ops.wait(key, Wait::Cursor(group, partition));
     }
 }

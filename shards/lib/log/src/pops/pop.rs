@@ -15,7 +15,6 @@ use queen_model::{
 
 use super::{
     ack::CursorRef,
-    attempts::Allowance,
     claim::{Claim, ClaimOptions},
     delays::DelayCheck,
     discovery::Discovery,
@@ -30,6 +29,7 @@ use crate::{
         kind::PopOp,
         operations::{OpKey, StepResult},
     },
+    picker::{Limits, Verdict},
     reads::slices::{Obstacle, ReadRange, Taken},
     rows::{
         catch_up::ReadFor,
@@ -410,16 +410,10 @@ impl<F: Feature> Core<F> {
             self.pass_unreadable(key, group, partition, position, &Arc::clone(&cached.segment));
             return CandidateCheck::Pending;
         }
-        let allowance = position.map(|position| position.allowance(&queue.row.options, from));
-        let range = ReadRange {
-            from,
-            until: match allowance {
-                None => u64::MAX,
-                Some(Allowance::Offsets(allowed)) => from.saturating_add(allowed),
-                Some(Allowance::LastAttempt | Allowance::UsedUp) => from + 1,
-            },
-            ..self.read_range(group, partition, budget)
-        };
+        let limits = Limits::of(&queue.row.options);
+        let (verdict, until) =
+            position.map_or((Verdict::Deliver, u64::MAX), |at| limits.verdict_in_run(&at.failures, from));
+        let range = ReadRange { from, until, ..self.read_range(group, partition, budget) };
         let Some(Taken { slices, bytes, obstacle }) = self.slices(key, partition, &range) else {
             return CandidateCheck::Pending;
         };
@@ -438,7 +432,7 @@ impl<F: Feature> Core<F> {
             }
             return CandidateCheck::Nothing;
         };
-        if let (Some(position), Some(Allowance::UsedUp)) = (position, allowance) {
+        if let (Some(position), Verdict::GiveUp) = (position, verdict) {
             self.give_up(key, CursorRef { group, partition, position }, from);
             return CandidateCheck::Pending;
         }
@@ -453,7 +447,7 @@ impl<F: Feature> Core<F> {
             slices,
             messages,
             bytes,
-            is_alone: allowance == Some(Allowance::LastAttempt),
+            is_alone: verdict == Verdict::Alone,
             picks: None,
         })
     }

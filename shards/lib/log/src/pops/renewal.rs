@@ -18,13 +18,13 @@ use queen_model::{
 use super::ack::{AckWrite, CursorRef, kept};
 use crate::{
     core::Core,
-    groups::group::Position,
     meter::tick,
     ops::{
         feature::Feature,
         kind::Kind,
         operations::{OpKey, StepResult, Wait},
     },
+    picker::run::Position,
     writes::batch::WritePurpose,
 };
 

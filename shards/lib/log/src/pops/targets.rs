@@ -12,15 +12,13 @@ use queen_model::{
 use super::first_pops::{Earlier, TRUSTED_US, TRUSTED_WITHOUT_QUEUE_US};
 use crate::{
     core::Core,
-    groups::{
-        group::{CursorState, Position},
-        scan::Scan,
-    },
+    groups::{group::CursorState, scan::Scan},
     ops::{
         feature::Feature,
         kind::PopOp,
         operations::{OpKey, Wait},
     },
+    picker::run::Position,
     rows::{
         catch_up::ReadFor,
         resolve::Resolution,

@@ -9,8 +9,9 @@ use queen_model::spans::Span;
 use super::shared::write::Joiner;
 use crate::{
     core::Core,
-    groups::group::{CursorState, Position},
+    groups::group::CursorState,
     ops::{feature::Feature, operations::OpKey},
+    picker::run::Position,
     writes::batch::{PopPlan, RunPlan, WritePurpose},
 };
 

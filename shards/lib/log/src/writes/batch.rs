@@ -16,13 +16,10 @@ use queen_model::{
 use crate::{
     appends::{body::AppendBody, dedup, inflight::InflightAppend, segment_transactions::SegmentTransactions},
     core::Core,
-    groups::group::Position,
     meter::HashMap,
     ops::{feature::Feature, jobs::Job, operations::OpKey},
-    pops::shared::{
-        ledger::Ledger,
-        write::{Joiner, SharedWrite},
-    },
+    picker::{ledger::Ledger, run::Position},
+    pops::shared::write::{Joiner, SharedWrite},
     rows::table::{GroupSlot, PartitionSlot},
 };
 

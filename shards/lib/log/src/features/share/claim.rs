@@ -23,7 +23,7 @@ use crate::{
     groups::group::{Availability, CursorState},
     meter::tick,
     ops::operations::OpKey,
-    pops::shared::ledger::Settlement,
+    picker::ledger::Settlement,
     rows::{resolve::Resolution, table::GroupSlot},
 };
 

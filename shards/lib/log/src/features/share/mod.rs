@@ -30,10 +30,8 @@ use super::{Core, op::FeatureOp};
 use crate::{
     groups::group::CursorState,
     ops::operations::{OpKey, StepResult, Wait},
-    pops::shared::{
-        ledger::Limits,
-        write::{Joiner, SharedWrite},
-    },
+    picker::Limits,
+    pops::shared::write::{Joiner, SharedWrite},
     rows::{
         catch_up::ReadFor,
         table::{GroupSlot, PartitionSlot},
@@ -109,7 +107,7 @@ impl ShareOp {
 }
 
 fn limits_of(request: &ShareRequest) -> Limits {
-    Limits { retries: i64::MAX, deliveries: request.terms.deliveries_max.into() }
+    Limits::of_share(request.terms.deliveries_max.into())
 }
 
 /// The member's lease, if it begins now.

@@ -19,7 +19,7 @@ use crate::{
     features::Core,
     meter::tick,
     ops::operations::OpKey,
-    pops::{attempts::Allowance, shared::ledger::Limits},
+    picker::{Limits, Verdict},
     reads::read_ahead::segments_from,
 };
 
@@ -132,16 +132,16 @@ pub(super) fn pick_stored(
         return picked;
     }
     for span in ledger.due(now_us) {
-        let goes_on = match limits.allowance(&span) {
-            Allowance::UsedUp => pick_used_up(core, key, cursor, &span, &mut picked),
+        let goes_on = match limits.verdict(span.attempts(), span.expiries) {
+            Verdict::GiveUp => pick_used_up(core, key, cursor, &span, &mut picked),
             // If this fetch has other records, the next one begins with it.
-            Allowance::LastAttempt => {
-                let allowed = u64::from(!budget.has_first);
+            Verdict::Alone => {
+                let allowed = Verdict::Alone.may_follow(budget.has_first, false).into();
                 pick_records(core, cursor, &span, allowed, budget, &mut picked);
                 budget.records = 0;
                 false
             }
-            Allowance::Offsets(_) => pick_records(core, cursor, &span, u64::MAX, budget, &mut picked),
+            Verdict::Deliver => pick_records(core, cursor, &span, u64::MAX, budget, &mut picked),
         };
         if !goes_on {
             return picked;

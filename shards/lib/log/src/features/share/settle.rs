@@ -7,6 +7,7 @@ use queen_model::{
         request::PartitionError,
         share::{SettleError, ShareAck, ShareRequest, ShareSettle},
     },
+    request::AckStatus,
     row::DeadLetter,
     segment::Format,
     spans::Span,
@@ -23,7 +24,10 @@ use crate::{
     groups::group::CursorState,
     meter::tick,
     ops::operations::{OpKey, Wait},
-    pops::shared::ledger::{Ledger, Settlement},
+    picker::{
+        Fate,
+        ledger::{Ledger, Settlement},
+    },
     reads::read_ahead::segment_at,
     rows::resolve::Resolution,
 };
@@ -212,7 +216,7 @@ fn changes_for(
         match ack {
             ShareAck::Accept => changes.settled.push((from..to, Settlement::Done)),
             ShareAck::Renew => changes.renewed.push(from..to),
-            ShareAck::Release if !limits_of(request).is_last_attempt(&span) => {
+            ShareAck::Release if limits_of(request).fate(&span, AckStatus::Failed) != Fate::GivenUp => {
                 changes.settled.push((from..to, core.retry_of(cursor.1, &span, true, None)));
             }
             ShareAck::Release | ShareAck::Reject => {

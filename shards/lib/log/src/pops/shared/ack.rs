@@ -9,7 +9,6 @@ use queen_model::{
     spans::{Hold, Span},
 };
 
-use super::ledger::{Ledger, Limits, Settlement};
 use crate::{
     core::Core,
     meter::tick,
@@ -18,11 +17,15 @@ use crate::{
         kind::{AckGroup, AckOp},
         operations::{OpKey, Wait},
     },
+    picker::{
+        Fate, Limits,
+        ledger::{Ledger, Settlement},
+        run::severity,
+    },
     pops::{
         ack::{AckOrigin, CursorRef, RETRIES_EXHAUSTED},
         ack_search::{AckSearch, AckTarget},
         renewal,
-        settle::severity,
     },
     reads::read_ahead::segment_at,
     rows::{catch_up::ReadFor, table::PartitionSlot},
@@ -268,16 +271,17 @@ impl<F: Feature> Core<F> {
     /// What an ack does to its message, and whether that leaves a dead letter. `None` while the queue's options are read.
     fn settlement(&mut self, key: OpKey, cursor: CursorRef, span: &Span, ack: &Ack) -> Option<(Settlement, bool)> {
         let options = &self.cache.queue_of(cursor.partition).row.options;
-        // A delivery fails once, however often that is reported.
-        let has_failed = ack.status == AckStatus::Failed && span.hold.lease_id().is_some();
-        if matches!(ack.status, AckStatus::Completed | AckStatus::Dead) {
-            return Some((Settlement::Done, ack.status == AckStatus::Dead));
+        match Limits::of(options).fate(span, ack.status) {
+            Fate::Done => Some((Settlement::Done, false)),
+            Fate::Rejected => Some((Settlement::Done, true)),
+            Fate::GivenUp => {
+                let given_up = (Settlement::Done, options.keeps_dead_letters());
+                self.are_options_confirmed(key, cursor.partition).then_some(given_up)
+            }
+            Fate::Retry { has_failed } => {
+                Some((self.retry_of(cursor.partition, span, has_failed, ack.retry_after_ms.map(u64::from)), false))
+            }
         }
-        if has_failed && Limits::of(options).is_last_attempt(span) {
-            let given_up = (Settlement::Done, options.keeps_dead_letters());
-            return self.are_options_confirmed(key, cursor.partition).then_some(given_up);
-        }
-        Some((self.retry_of(cursor.partition, span, has_failed, ack.retry_after_ms.map(u64::from)), false))
     }
 
     /// Schedules a retry after the delay that the consumer names, or else after the queue's backoff.
@@ -288,12 +292,11 @@ impl<F: Feature> Core<F> {
         has_failed: bool,
         named_delay_ms: Option<u64>,
     ) -> Settlement {
-        let delay_ms = match (named_delay_ms, span.hold) {
-            (Some(named_ms), _) => named_ms,
-            (None, Hold::Delayed(until_us)) => return Settlement::Retry { has_failed, at_us: Some(until_us) },
-            (None, _) if has_failed => self.delay_by_options_ms(partition, i64::from(span.failures) + 1),
-            (None, _) => 0,
-        };
+        if let (None, Hold::Delayed(until_us)) = (named_delay_ms, span.hold) {
+            return Settlement::Retry { has_failed, at_us: Some(until_us) };
+        }
+        let nth_failure = has_failed.then(|| i64::from(span.failures) + 1);
+        let delay_ms = self.retry_delay_ms(partition, named_delay_ms, nth_failure).unwrap_or(0);
         Settlement::Retry { has_failed, at_us: (delay_ms > 0).then(|| self.delay_end_us(delay_ms)) }
     }
 

@@ -2,10 +2,10 @@
 
 use queen_model::spans::{Spans, UNFINISHED_MAX};
 
-use super::ledger::spans_of_run;
 use crate::{
-    groups::group::{Availability, CursorState, Group, Position},
+    groups::group::{Availability, CursorState, Group},
     meter::HashMap,
+    picker::{ledger::spans_of_run, run::Position},
     rows::{
         cache::{Partition, Queue},
         shrink,

@@ -8,16 +8,17 @@ use queen_model::{
     spans::Span,
 };
 
-use super::{
-    ledger::{Ledger, Limits, Settlement},
-    write::Joiner,
-};
+use super::write::Joiner;
 use crate::{
     core::Core,
     groups::group::CursorState,
     meter::tick,
     ops::{feature::Feature, operations::OpKey},
-    pops::{attempts::Allowance, delays::RECHECK_US},
+    picker::{
+        Limits, Verdict,
+        ledger::{Ledger, Settlement},
+    },
+    pops::delays::RECHECK_US,
     reads::{
         read_ahead::segments_from,
         slices::{Obstacle, ReadRange, Taken},
@@ -117,7 +118,7 @@ impl<F: Feature> Core<F> {
     fn pick_from(&mut self, picker: &mut Picker, span: Span) -> Option<()> {
         let (key, cursor @ (group, partition)) = (picker.key, picker.cursor);
         let Span { mut from, to, .. } = span;
-        let allowance = Limits::of(&self.cache.queue_of(partition).row.options).allowance(&span);
+        let verdict = Limits::of(&self.cache.queue_of(partition).row.options).verdict(span.attempts(), span.expiries);
         while from < to && picker.left.messages > 0 {
             tick();
             let row = &self.cache[partition];
@@ -129,18 +130,17 @@ impl<F: Feature> Core<F> {
             }
             let segment = row.segment(from).map(|cached| Arc::clone(&cached.segment));
             let unreadable = segment.as_ref().filter(|segment| segment.unreadable().is_some());
-            let has_given_up = !picker.picks.given_up.is_empty();
-            let is_ordinary = unreadable.is_none() && allowance == Allowance::Offsets(u64::MAX);
+            let (has_messages, has_given_up) = (!picker.taken.slices.is_empty(), !picker.picks.given_up.is_empty());
             if segment.is_none() && (has_given_up || !picker.left.wait_for_more && picker.has_progress())
-                || !is_ordinary && !picker.taken.slices.is_empty()
-                || has_given_up && allowance != Allowance::UsedUp
+                || unreadable.is_some() && has_messages
+                || !verdict.may_follow(has_messages, has_given_up)
             {
                 picker.left.messages = 0;
             } else if let Some(batch) = unreadable {
                 picker.picks.letters.push(self.letter_of_unreadable(group, partition, batch));
                 picker.picks.empty.push(from..batch.next().min(to));
                 picker.left.messages = 0;
-            } else if allowance == Allowance::UsedUp && segment.is_some() {
+            } else if verdict == Verdict::GiveUp && segment.is_some() {
                 self.are_options_confirmed(key, partition).then_some(())?;
                 let Picks { letters, given_up, .. } = &mut picker.picks;
                 letters.extend(self.letter_of_used_up(cursor, from, span.attempts()));
@@ -151,8 +151,8 @@ impl<F: Feature> Core<F> {
                 }
                 from += 1;
             } else {
-                self.take_messages(picker, from..if is_ordinary { to } else { from + 1 })?;
-                if !is_ordinary && !picker.taken.slices.is_empty() {
+                self.take_messages(picker, from..if verdict == Verdict::Deliver { to } else { from + 1 })?;
+                if verdict != Verdict::Deliver && !picker.taken.slices.is_empty() {
                     (picker.picks.is_alone, picker.left.messages) = (true, 0);
                 }
                 break;

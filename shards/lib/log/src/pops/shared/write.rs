@@ -5,7 +5,6 @@
 
 use queen_model::{request::Acked, row::DeadLetter};
 
-use super::ledger::Ledger;
 use crate::{
     core::Core,
     groups::group::CursorState,
@@ -13,6 +12,7 @@ use crate::{
         feature::Feature,
         operations::{OpKey, Wait},
     },
+    picker::ledger::Ledger,
     rows::table::{GroupSlot, PartitionSlot},
     writes::batch::WritePurpose,
 };

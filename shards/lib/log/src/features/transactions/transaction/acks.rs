@@ -7,11 +7,11 @@ use queen_model::{id::LeaseId, store::Load, transaction::Rollback};
 use super::{TransactionOp, Writes};
 use crate::{
     features::Core,
-    groups::group::Position,
     ops::operations::OpKey,
+    picker::{ledger::Ledger, run::Position},
     pops::{
         ack::{AckDecision, AckOrigin, AckWrite, CursorRef, kept},
-        shared::{ack::SharedAcks, ledger::Ledger},
+        shared::ack::SharedAcks,
     },
     writes::batch::{CursorPlan, WritePurpose},
 };

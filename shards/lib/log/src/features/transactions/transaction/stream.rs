@@ -15,9 +15,10 @@ use queen_model::{
 use super::{TransactionOp, Writes};
 use crate::{
     features::Core,
-    groups::group::{CursorState, Position},
+    groups::group::CursorState,
     meter::tick,
     ops::operations::OpKey,
+    picker::run::Position,
     pops::{
         ack::{AckWrite, CursorRef, kept},
         ack_search::{AckSearch, AckTarget},

@@ -5,13 +5,11 @@ use std::{ops::Range, sync::Arc};
 use queen_coop as coop;
 use queen_model::{
     id::LeaseId,
-    options::QueueOptions,
     row::{Failures, Lease},
     spans::{Hold, Span, Spans, UNFINISHED_MAX},
 };
 
-use super::decoded::DecodedSpans;
-use crate::{groups::group::Position, pops::attempts::Allowance};
+use super::{decoded::DecodedSpans, run::Position};
 
 /// A cursor with its spans decoded. A clone is cheap until one of the two is changed.
 #[derive(Clone, Debug, Default)]
@@ -31,37 +29,6 @@ pub(crate) enum Settlement {
     Retry { has_failed: bool, at_us: Option<i64> },
 }
 
-/// When messages are given up.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Limits {
-    /// How often a failed message is retried.
-    pub(crate) retries: i64,
-    /// A message is given up after this many failed or expired deliveries. 0 means no limit.
-    pub(crate) deliveries: i64,
-}
-
-impl Limits {
-    pub(crate) fn of(options: &QueueOptions) -> Self {
-        Self { retries: options.retry_limit, deliveries: options.delivery_limit }
-    }
-
-    /// Whether one more failure gives the messages up.
-    pub(crate) fn is_last_attempt(self, span: &Span) -> bool {
-        i64::from(span.failures) >= self.retries || (1..=span.attempts() + 1).contains(&self.deliveries)
-    }
-
-    /// What a claim may take of a [due](Ledger::due) span.
-    pub(crate) fn allowance(self, span: &Span) -> Allowance {
-        if (1..=span.attempts()).contains(&self.deliveries) {
-            Allowance::UsedUp
-        } else if span.expiries > 0 && span.attempts() + 1 == self.deliveries {
-            Allowance::LastAttempt
-        } else {
-            Allowance::Offsets(u64::MAX)
-        }
-    }
-}
-
 /// The span without its hold. A lease counts as expired.
 fn expired(span: Span) -> Span {
     let expiries = span.expiries.saturating_add(matches!(span.hold, Hold::Leased(_)).into());
@@ -69,7 +36,7 @@ fn expired(span: Span) -> Span {
 }
 
 /// The spans that a run under a partition's lease becomes.
-pub(super) fn spans_of_run(&Position { next, run_end, lease, failures, .. }: &Position) -> Vec<Span> {
+pub(crate) fn spans_of_run(&Position { next, run_end, lease, failures, .. }: &Position) -> Vec<Span> {
     let Failures { offset, delay, expiries, .. } = failures;
     let mut cuts =
         [next, offset, offset + 1, delay.offset, delay.offset + 1, run_end].map(|at| at.min(run_end).max(next));

@@ -14,18 +14,40 @@
 //! - A run counts one failure: that of the lowest message in the call that ended it. Failures reported after that are
 //!   for messages that will be delivered again anyway. Such a failure only counts if its message is lower than the one
 //!   that the run's failure was counted against.
-//! - An expired lease does not count as a failure, and neither does `retry`. [Expired leases](super::attempts) have a
+//! - An expired lease does not count as a failure, and neither does `retry`. [Expired leases](Position::expired) have a
 //!   count of their own.
 //! - A failed message may stay open forever, neither failing again nor completed, while messages above it keep failing
 //!   and ending the run. So the failures of all messages are counted too, for as long as the cursor does not move. When
 //!   there are [`TOTAL_FAILURES_FACTOR`] times as many as one message may have, the lowest failed message is given up.
 
-use queen_model::{delay::Delay, request::AckStatus, row::Failures};
+use queen_model::{
+    delay::Delay,
+    request::AckStatus,
+    row::{CursorRow, Failures, Lease},
+};
 
-use crate::groups::group::Position;
+use super::Limits;
 
 /// Before the cursor has to move, all messages together may fail this many times as often as a single one.
 const TOTAL_FAILURES_FACTOR: i64 = 10;
+
+/// A cursor's row without its key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Position {
+    pub(crate) version: i64,
+    pub(crate) next: u64,
+    pub(crate) run_end: u64,
+    pub(crate) lease: Option<Lease>,
+    pub(crate) failures: Failures,
+    pub(crate) consumed: u64,
+}
+
+impl From<&CursorRow> for Position {
+    fn from(row: &CursorRow) -> Self {
+        let CursorRow { version, next, run_end, lease, failures, consumed, .. } = *row;
+        Self { version, next, run_end, lease, failures, consumed }
+    }
+}
 
 /// The effect of acks on a cursor.
 #[derive(Debug, PartialEq, Eq)]
@@ -107,6 +129,31 @@ impl Position {
         } else {
             Failures { since_move: self.failures.count, expiries, delay, ..self.failures }
         }
+    }
+
+    /// The lease, unless it has expired.
+    pub(crate) fn live_lease(&self, now_us: i64) -> Option<Lease> {
+        self.lease.filter(|lease| lease.until_us > now_us)
+    }
+
+    /// The delay, unless it is over or its message lies below the start of the log.
+    pub(crate) fn live_delay(&self, log_start: u64, now_us: i64) -> Option<Delay> {
+        Some(self.failures.delay).filter(|delay| delay.holds(log_start, now_us))
+    }
+
+    /// The position with its lease ended, and counted as expired.
+    pub(crate) fn expired(self) -> Self {
+        if self.lease.is_none() || self.run_end <= self.next {
+            return Self { lease: None, ..self };
+        }
+        let expiries = self.failures.expiries.plus_run(self.run_end);
+        Self { lease: None, failures: Failures { expiries, ..self.failures }, ..self }
+    }
+
+    /// The retry limit for these acks. It is lower than the queue's if the failed message has few deliveries left.
+    pub(crate) fn retry_limit(&self, limits: Limits, acks: &[(u64, AckStatus)]) -> i64 {
+        let failed = acks.iter().filter(|(_, status)| *status == AckStatus::Failed).map(|(offset, _)| *offset);
+        limits.retries(failed.min().map_or(0, |offset| self.failures.expiries.of(offset)))
     }
 }
 
