@@ -21,7 +21,7 @@ use crate::{
     queue_meters::QueueMeters,
     reads::damage::{DamageReports, DamagedSegment},
     replays::Replays,
-    rows::table::{GroupSlot, PartitionSlot},
+    rows::table::{CursorKey, PartitionSlot},
 };
 
 /// The reports that the caller has not taken yet, and the delivery times.
@@ -41,7 +41,7 @@ pub struct Reports {
     meters: QueueMeters,
     replays: Replays,
     /// The cursors of [`Log::split_retries`](crate::Log::split_retries), and when an operator had last changed their groups.
-    split_retries: HashMap<(GroupSlot, PartitionSlot), i64>,
+    split_retries: HashMap<CursorKey, i64>,
 }
 
 impl Reports {
@@ -69,7 +69,7 @@ impl Reports {
         &mut self.replays
     }
 
-    pub(crate) fn split_retries(&mut self) -> &mut HashMap<(GroupSlot, PartitionSlot), i64> {
+    pub(crate) fn split_retries(&mut self) -> &mut HashMap<CursorKey, i64> {
         &mut self.split_retries
     }
 

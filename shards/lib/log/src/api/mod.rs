@@ -99,7 +99,7 @@ impl<T: Copy> Log<T> {
     fn run(&mut self, key: OpKey) {
         let op = &mut self.core.ops[key];
         let (class, is_woken) = (op.class, mem::take(&mut op.is_woken));
-        if op.waits() > 0 || op.committing || is_woken && self.core.hold_in_herd(key) {
+        if op.waits() > 0 || op.is_claiming() || is_woken && self.core.hold_in_herd(key) {
             return;
         }
         self.core.commits.plan_for(class);

@@ -19,9 +19,10 @@ use crate::{
         transactions::transaction::TransactionOp,
     },
     ops::{
-        kind::{AckOp, FetchOp, Kind, PopOp, PushOp, RequeueCause, RequeueOp},
+        kind::{AckOp, FetchOp, Kind, PushOp, RequeueCause, RequeueOp},
         operations::{OpKey, StepResult},
     },
+    pops::progress::{PopOp, Progress},
     rights::required_queues,
     topics::{CreateTopicOp, TopicOp},
 };
@@ -46,7 +47,7 @@ impl<T: Copy> Log<T> {
         if !paused {
             return;
         }
-        let free = self.core.ops.iter().filter(|(_, op)| matches!(op.kind, Kind::Pop(_)) && !op.committing);
+        let free = self.core.ops.iter().filter(|(_, op)| matches!(op.kind, Kind::Pop(_)) && !op.is_claiming());
         for key in free.map(|(key, _)| key).collect::<Vec<_>>() {
             let Kind::Pop(pop) = &self.core.ops[key].kind else { unreachable!("just seen") };
             let nothing = Popped { paused: true, ..pop.empty() };
@@ -161,7 +162,7 @@ impl<T: Copy> Log<T> {
         let Some(op) = self.core.ops.get_mut(key) else { return };
         match &mut op.kind {
             // If the commit yields no messages, the pop must not wait for others.
-            Kind::Pop(pop) if op.committing => (pop.request.wait_ms, op.is_cancelled) = (0, true),
+            Kind::Pop(pop) if pop.progress == Progress::Claiming => (pop.request.wait_ms, pop.is_cancelled) = (0, true),
             Kind::Pop(pop) if pop.request.auto_ack => {
                 let nothing = Answer::Popped(pop.empty());
                 self.core.finish(key, nothing);

@@ -16,9 +16,9 @@ use crate::{
     ops::{
         feature::Feature,
         jobs::Job,
-        kind::PopOp,
         operations::{OpKey, Wait},
     },
+    pops::progress::PopOp,
     rows::table::{GroupSlot, PartitionSlot, QueueSlot},
 };
 

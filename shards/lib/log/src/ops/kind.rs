@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use queen_ids::TenantId;
 use queen_model::{
-    id::{LeaseId, PartitionId, QueueId, Uuid},
+    id::{LeaseId, PartitionId, Uuid},
     kafka::request::{ConsumeRequest, TopicPartition},
     leases::LeaseKey,
-    request::{AckRequest, Acked, Conflation, ExtendRequest, FetchRequest, Fetched, PopRequest, PushRequest, Pushed},
+    request::{AckRequest, Acked, ExtendRequest, FetchRequest, Fetched, PushRequest, Pushed},
     store::CursorName,
 };
 
@@ -18,10 +18,8 @@ use super::{
 use crate::{
     appends::{produce::ProduceOp, pushed_batches::Verdicts},
     pops::{
-        ack_retries::Retries, ack_search::AckSearch, discovery::Discovery, progress::FirstRead, renewal::RenewOp,
-        shared::extend::SpanExtension,
+        ack_retries::Retries, ack_search::AckSearch, progress::PopOp, renewal::RenewOp, shared::extend::SpanExtension,
     },
-    rows::table::GroupSlot,
     topics::{CreateTopicOp, TopicOp},
 };
 
@@ -82,44 +80,6 @@ pub(crate) enum PartState {
     Todo,
     Committing,
     Done { number: u64, messages: Vec<Pushed> },
-}
-
-/// The state of a pop.
-#[derive(Debug)]
-pub(crate) struct PopOp {
-    pub(crate) request: PopRequest,
-    /// The groups that it takes messages from, as far as they are known.
-    pub(crate) groups: Vec<GroupSlot>,
-    pub(crate) discovery: Discovery,
-    /// How often it has waited for pages of candidates.
-    pub(crate) page_rounds: u32,
-    /// Whether it has just lost the last known messages of a partition to another broker.
-    pub(crate) expects_nothing: bool,
-    /// The store's time when the pop came. A group that it creates starts here.
-    pub(crate) arrived_us: Option<i64>,
-    /// Its group's first pop of this kind, as far as the store was asked since it last waited.
-    pub(crate) earlier: crate::pops::first_pops::Earlier,
-    pub(crate) first_read: FirstRead,
-    /// Until when it waits for a fuller batch.
-    pub(crate) linger_until_us: Option<u64>,
-    /// Whether the store was asked for other brokers' changes since the pop came.
-    pub(crate) refreshed: bool,
-    /// Whether the groups of its queue were read again since the pop came.
-    pub(crate) has_read_groups: bool,
-    /// Whether its group has followed what facades had committed when the pop came.
-    pub(crate) has_followed_facades: bool,
-    /// Whether it waited before its queue or partition existed. If so, all messages are newer than the pop.
-    pub(crate) awaited_creation: bool,
-    /// Whether it is in the waiting list of its only group.
-    pub(crate) listed: bool,
-    pub(crate) conflation: Conflation,
-    /// Queues on which it has registered its group without saying where to start, until what the group skips there is
-    /// counted.
-    pub(crate) registered: Vec<QueueId>,
-    /// The messages that its group skips, as far as they are counted.
-    pub(crate) skipped: u64,
-    /// Where its group stood before a damaged segment when it last found nothing.
-    pub(crate) damage: Option<(queen_model::id::PartitionId, u64)>,
 }
 
 /// The state of an ack request.

@@ -21,6 +21,7 @@ use super::kind::Kind;
 use crate::{
     appends::ids::{Originals, Probe},
     meter::{HashMap, HashSet},
+    pops::progress::{PopOp, Progress},
     reads::paced_loads::PacedLoads,
     rows::table::{GroupSlot, PartitionSlot, Table},
     writes::{pacing::Class, turns::Row},
@@ -49,10 +50,7 @@ pub(crate) struct Op<F> {
     pub(crate) parked: bool,
     /// Whether it did so before it was queued.
     pub(crate) is_woken: bool,
-    /// Whether it is a pop whose claims are in a commit. Only the outcome of that decides its answer.
-    pub(crate) committing: bool,
-    /// Whether it was cancelled during such a commit.
-    pub(crate) is_cancelled: bool,
+
     /// Whether it pushes to a partition whose routing the result has to name.
     pub(crate) is_routed: bool,
     /// Whether it has waited for another broker's turn.
@@ -141,6 +139,15 @@ impl<F> Op<F> {
     pub(crate) fn waits(&self) -> u32 {
         self.waits
     }
+
+    /// Its state, if it is a pop.
+    pub(crate) fn pop(&mut self) -> Option<&mut PopOp> {
+        if let Kind::Pop(pop) = &mut self.kind { Some(pop) } else { None }
+    }
+
+    pub(crate) fn is_claiming(&self) -> bool {
+        matches!(&self.kind, Kind::Pop(pop) if pop.progress == Progress::Claiming)
+    }
 }
 
 /// The operations in progress. The lists may have keys of operations that have ended; those are skipped.
@@ -187,8 +194,7 @@ impl<F> Operations<F> {
             queued: false,
             parked: false,
             is_woken: false,
-            committing: false,
-            is_cancelled: false,
+
             is_routed: false,
             has_paused: false,
             last_job_before,

@@ -14,9 +14,10 @@ use crate::{
     ops::{
         feature::{Event, Feature},
         kind::{AckState, Kind},
-        operations::{OpKey, Wait},
+        operations::{Op, OpKey, Wait},
     },
     picker::run::Position,
+    pops::progress::Progress,
     rows::table::{GroupSlot, PartitionSlot},
     writes::{
         batch::{CursorPlan, Plan, PopPlan, RunPlan, WritePurpose},
@@ -93,8 +94,8 @@ impl<F: Feature> Core<F> {
             self.fail_or_retry(op, failure.filter(|_| !(is_finisher && has_messages)));
         }
         for pop in &plan.pops {
-            if let Some(op) = self.ops.get_mut(pop.op) {
-                op.committing = false;
+            if let Some(asked) = self.ops.get_mut(pop.op).and_then(Op::pop) {
+                asked.progress = Progress::Searching;
             }
             self.fail_or_retry(pop.op, failure);
         }
@@ -173,7 +174,7 @@ impl<F: Feature> Core<F> {
             WritePurpose::Start { op, skipped } if now_us.is_some() => {
                 self.note_more_pending(plan.partition);
                 self.report_skipped(plan.group, skipped);
-                if let Some(Kind::Pop(pop)) = self.ops.get_mut(op).map(|op| &mut op.kind) {
+                if let Some(pop) = self.ops.get_mut(op).and_then(Op::pop) {
                     pop.skipped += skipped;
                 }
             }
@@ -214,14 +215,14 @@ impl<F: Feature> Core<F> {
     }
 
     fn claimed(&mut self, pop: PopPlan, written: &[bool]) {
-        self.note_race(&pop, written);
+        let is_outrun = self.note_race(&pop, written);
         let mut runs = pop.runs;
         runs.retain(|plan| written[plan.tag] != pop.is_undone);
         for RunPlan { partition, from, to, run, .. } in runs.iter_mut().filter(|plan| plan.run.slices.is_empty()) {
             let cached = self.cache[*partition].segment(*from).expect("the same batch appended it");
             run.slices.push(Slice { segment: Arc::clone(&cached.segment), from: *from, to: *to });
         }
-        let is_cancelled = self.ops.get(pop.op).is_some_and(|op| op.is_cancelled);
+        let is_cancelled = self.ops.get_mut(pop.op).and_then(Op::pop).is_some_and(|asked| asked.is_cancelled);
         if let Some(lease) = pop.lease {
             let name = |plan: &RunPlan| (plan.run.partition_id, Arc::clone(&self.groups[plan.group].name));
             let holder = match self.ops.get(pop.op).map(|op| &op.kind) {
@@ -233,9 +234,8 @@ impl<F: Feature> Core<F> {
             return self.unclaim(pop.op, runs);
         }
         let runs: Vec<_> = runs.into_iter().map(|plan| self.delivered_run(plan)).collect();
-        let Some(op) = self.ops.get_mut(pop.op) else { return };
-        op.committing = false;
-        let Kind::Pop(asked) = &op.kind else { unreachable!("a pop is a pop") };
+        let Some(asked) = self.ops.get_mut(pop.op).and_then(Op::pop) else { return };
+        asked.progress = if is_outrun { Progress::Outrun } else { Progress::Searching };
         if runs.is_empty() && !is_cancelled {
             // Other pops have claimed all of it.
             self.ops.make_ready(pop.op);
@@ -247,16 +247,13 @@ impl<F: Feature> Core<F> {
         self.finish(pop.op, Answer::Popped(popped));
     }
 
-    /// Notes which claims of a pop have come before those of other brokers.
-    fn note_race(&mut self, plan: &PopPlan, written: &[bool]) {
+    /// Notes which claims of a pop have come before those of other brokers. Returns whether it is [outrun](Progress::Outrun).
+    fn note_race(&mut self, plan: &PopPlan, written: &[bool]) -> bool {
         for run in plan.runs.iter().filter(|run| run.before.is_some()) {
             let row = (run.partition, Some(run.group));
             if written[run.tag] { self.write_won(row) } else { self.write_lost(row) }
         }
-        if let Some(Kind::Pop(pop)) = self.ops.get_mut(plan.op).map(|op| &mut op.kind) {
-            pop.expects_nothing =
-                plan.runs.iter().all(|run| !written[run.tag] && run.to >= self.cache[run.partition].next);
-        }
+        plan.runs.iter().all(|run| !written[run.tag] && run.to >= self.cache[run.partition].next)
     }
 
     /// The messages of a claim that was written. Those that the group gets for the first time are measured, unless they

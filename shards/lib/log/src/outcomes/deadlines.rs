@@ -71,7 +71,7 @@ impl<F: Feature> Core<F> {
     /// Answers an operation that has timed out or was cancelled. If it waits for messages, it gets what there is;
     /// otherwise it fails.
     pub(crate) fn finish_early(&mut self, key: OpKey) {
-        let Some(op) = self.ops.get_mut(key).filter(|op| !op.committing) else { return };
+        let Some(op) = self.ops.get_mut(key).filter(|op| !op.is_claiming()) else { return };
         let answer = match &mut op.kind {
             Kind::Ack(_) => return self.ack_timed_out(key),
             Kind::Produce(produce) => produce.answer(),

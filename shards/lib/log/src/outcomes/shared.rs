@@ -11,7 +11,7 @@ use crate::{
         waitlists::Awaited,
     },
     pops::shared::write::{Joiner, SharedWrite},
-    rows::table::{GroupSlot, PartitionSlot},
+    rows::table::CursorKey,
     writes::batch::CursorPlan,
 };
 
@@ -44,7 +44,7 @@ impl<F: Feature> Core<F> {
     }
 
     /// Handles the store's verdict on a shared write, before the cursor is unlocked.
-    pub(crate) fn shared_written(&mut self, cursor: (GroupSlot, PartitionSlot), write: SharedWrite, is_stored: bool) {
+    pub(crate) fn shared_written(&mut self, cursor: CursorKey, write: SharedWrite, is_stored: bool) {
         let (group, partition) = cursor;
         let row = (partition, Some(group));
         if is_stored {
@@ -64,11 +64,7 @@ impl<F: Feature> Core<F> {
     }
 
     /// The same for a transaction's write of spans. One that has lost keeps its turn.
-    pub(crate) fn bundled_spans_written(
-        &mut self,
-        cursor @ (group, partition): (GroupSlot, PartitionSlot),
-        is_stored: bool,
-    ) {
+    pub(crate) fn bundled_spans_written(&mut self, cursor @ (group, partition): CursorKey, is_stored: bool) {
         if is_stored {
             self.spans_won(cursor, None);
             if self.moving.has_messages(cursor) {
@@ -81,7 +77,7 @@ impl<F: Feature> Core<F> {
     }
 
     /// Says when the write after a stored one may begin, and whether a transaction has it.
-    fn spans_won(&mut self, (group, partition): (GroupSlot, PartitionSlot), transaction: Option<OpKey>) {
+    fn spans_won(&mut self, (group, partition): CursorKey, transaction: Option<OpKey>) {
         let spacing_us = (self.groups[group].spans.get(partition).bytes() / BYTES_PER_MS) as u64 * 1000;
         self.turns.pass(
             (partition, Some(group)),
@@ -114,7 +110,7 @@ impl<F: Feature> Core<F> {
 
     /// Puts acks before pops among those that wait for a cursor. A transaction needs it alone, so transactions take turns with
     /// all others.
-    fn order_waiters(&mut self, (group, partition): (GroupSlot, PartitionSlot), transactions_first: bool) {
+    fn order_waiters(&mut self, (group, partition): CursorKey, transactions_first: bool) {
         self.ops.sort_waiters(&Wait::Cursor(group, partition), |kind| match kind.cursor_use() {
             CursorUse::Exclusive if transactions_first => 0,
             CursorUse::None | CursorUse::Settles => 1,

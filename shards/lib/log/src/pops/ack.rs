@@ -39,7 +39,7 @@ use crate::{
     reads::read_ahead::segment_at,
     rows::{
         catch_up::ReadFor,
-        table::{GroupSlot, PartitionSlot},
+        table::{CursorKey, GroupSlot, PartitionSlot},
     },
     writes::batch::WritePurpose,
 };
@@ -389,7 +389,7 @@ impl<F: Feature> Core<F> {
     /// The dead letter of a cached message.
     pub(crate) fn letter_of(
         &mut self,
-        (group, partition): (GroupSlot, PartitionSlot),
+        (group, partition): CursorKey,
         offset: u64,
         retries: i64,
         error: String,

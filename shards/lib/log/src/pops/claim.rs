@@ -11,7 +11,7 @@ use queen_model::{
     store::LeaseWrite,
 };
 
-use super::{renewal, shared::pick::Picks};
+use super::{progress::Progress, renewal, shared::pick::Picks};
 use crate::{
     core::Core,
     groups::group::CursorState,
@@ -112,7 +112,7 @@ impl<F: Feature> Core<F> {
             let (version, before) = (after.version, Some(Position { lease: None, ..before }));
             runs.push(RunPlan { tag, group, partition, before, version, from, to, group_since_us, run });
         }
-        self.ops[key].committing = true;
+
         self.commits.add_pop(PopPlan { op: key, lease: lease_id, runs, is_undone: false });
     }
 
@@ -191,6 +191,7 @@ impl<F: Feature> Core<F> {
             return;
         }
         self.counters.claims_on_append += 1;
+        self.ops[key].pop().expect("just seen").progress = Progress::Claiming;
         let claim = Claim {
             group,
             partition,

@@ -20,14 +20,16 @@ use queen_model::{
     store::{JobId, Load},
 };
 
-use super::{listings::Listing, progress::FirstRead};
+use super::{
+    listings::Listing,
+    progress::{FirstRead, PopOp},
+};
 use crate::{
     core::Core,
     meter::HashMap,
     ops::{
         feature::Feature,
-        kind::{Kind, PopOp},
-        operations::{OpKey, StepResult},
+        operations::{Op, OpKey, StepResult},
     },
     rows::table::{GroupSlot, QueueSlot},
 };
@@ -280,7 +282,7 @@ impl<F: Feature> Core<F> {
         let began_us = starts.map(|group| group.from_us - 1).min().filter(|_| page.next.is_some());
 
         for &key in waiters {
-            if let Some(Kind::Pop(pop)) = self.ops.get_mut(key).map(|op| &mut op.kind) {
+            if let Some(pop) = self.ops.get_mut(key).and_then(Op::pop) {
                 pop.discovery.page = Some(page.clone());
                 if let Some((began_us, turn)) = began_us.zip(self.waitlists.turns().of(pop)) {
                     turn.since_us = turn.since_us.map(|since_us| since_us.min(began_us));

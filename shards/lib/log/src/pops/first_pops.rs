@@ -11,12 +11,13 @@ use queen_model::{
     store::{Create, FirstPop},
 };
 
+use super::progress::PopOp;
 use crate::{
     core::Core,
     meter::HashMap,
     ops::{
         feature::Feature,
-        kind::{Kind, PopOp},
+        kind::Kind,
         operations::{OpKey, Wait},
     },
 };

@@ -4,15 +4,17 @@ use std::mem;
 
 use queen_model::request::{Answer, Scope};
 
-use super::{discovery::Discovery, progress::FirstRead};
+use super::{
+    discovery::Discovery,
+    progress::{FirstRead, PopOp},
+};
 use crate::{
     core::Core,
     ops::{
         feature::Feature,
-        kind::PopOp,
         operations::{OpKey, StepResult},
     },
-    rows::table::{GroupSlot, PartitionSlot},
+    rows::table::{CursorKey, GroupSlot},
 };
 
 impl<F: Feature> Core<F> {
@@ -37,12 +39,7 @@ impl<F: Feature> Core<F> {
     }
 
     /// Handles a pop that has found no messages: it waits, or is answered without any.
-    pub(crate) fn found_nothing(
-        &mut self,
-        key: OpKey,
-        pop: &mut PopOp,
-        one: Option<(GroupSlot, PartitionSlot)>,
-    ) -> StepResult {
+    pub(crate) fn found_nothing(&mut self, key: OpKey, pop: &mut PopOp, one: Option<CursorKey>) -> StepResult {
         let may_park = pop.request.wait_ms > 0 && pop.first_read != FirstRead::Late;
         // A pop of one partition has waited for its cursor already.
         let moving = self.moving.find(&pop.groups).filter(|_| one.is_none());
@@ -72,7 +69,7 @@ impl<F: Feature> Core<F> {
         self.park(key, pop, one)
     }
 
-    pub(crate) fn park(&mut self, key: OpKey, pop: &mut PopOp, one: Option<(GroupSlot, PartitionSlot)>) -> StepResult {
+    pub(crate) fn park(&mut self, key: OpKey, pop: &mut PopOp, one: Option<CursorKey>) -> StepResult {
         let op = &mut self.ops[key];
         if op.due_us <= self.mono_us {
             return StepResult::Answer(Answer::Popped(pop.empty()));

@@ -16,7 +16,7 @@ use crate::{
         operations::{OpKey, Wait},
     },
     picker::run::Position,
-    rows::table::{GroupSlot, PartitionSlot},
+    rows::table::{CursorKey, GroupSlot, PartitionSlot},
     writes::batch::WritePurpose,
 };
 
@@ -86,12 +86,7 @@ impl<F: Feature> Core<F> {
     }
 
     /// The dead letter of a cached message that has used up the delivery limit, if its queue keeps any.
-    pub(crate) fn letter_of_used_up(
-        &mut self,
-        cursor: (GroupSlot, PartitionSlot),
-        offset: u64,
-        deliveries: i64,
-    ) -> Option<DeadLetter> {
+    pub(crate) fn letter_of_used_up(&mut self, cursor: CursorKey, offset: u64, deliveries: i64) -> Option<DeadLetter> {
         self.cache.queue_of(cursor.1).row.options.keeps_dead_letters().then(|| {
             let error = format!("Delivery limit reached: not completed in {deliveries} deliveries");
             self.letter_of(cursor, offset, deliveries - 1, error)

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use queen_model::{
-    request::{Answer, Conflation, FacadeRule, Failure, Leasing, MESSAGE_METADATA_BYTES, PopRequest, Popped},
+    request::{Answer, FacadeRule, Failure, Leasing, MESSAGE_METADATA_BYTES, PopRequest, Popped},
     store::Load,
 };
 
@@ -17,8 +17,7 @@ use super::{
     ack::CursorRef,
     claim::{Claim, ClaimOptions},
     delays::DelayCheck,
-    discovery::Discovery,
-    progress::FirstRead,
+    progress::{PopOp, Progress},
     targets::Targets,
 };
 use crate::{
@@ -26,14 +25,13 @@ use crate::{
     groups::group::{Availability, CursorState},
     ops::{
         feature::Feature,
-        kind::PopOp,
         operations::{OpKey, StepResult},
     },
     picker::{Limits, Verdict},
     reads::slices::{Obstacle, ReadRange, Taken},
     rows::{
         catch_up::ReadFor,
-        table::{GroupSlot, PartitionSlot},
+        table::{CursorKey, GroupSlot, PartitionSlot},
     },
 };
 
@@ -91,74 +89,11 @@ impl PopBudget {
     }
 }
 
-impl PopOp {
-    pub(crate) fn new(request: PopRequest) -> Self {
-        Self {
-            request,
-            groups: Vec::new(),
-            discovery: Discovery::default(),
-            page_rounds: 0,
-            expects_nothing: false,
-            arrived_us: None,
-            earlier: Default::default(),
-            first_read: FirstRead::Pending,
-            linger_until_us: None,
-            refreshed: false,
-            has_read_groups: false,
-            has_followed_facades: false,
-            awaited_creation: false,
-            listed: false,
-            conflation: Conflation::No,
-            registered: Vec::new(),
-            skipped: 0,
-            damage: None,
-        }
-    }
-
-    /// How many partitions it may claim. Each has a message at least.
-    pub(crate) fn partitions_max(&self) -> usize {
-        self.request.partitions.min(self.request.batch) as usize
-    }
-
-    /// Whether it has had its refresh, and has not waited for new messages yet.
-    fn has_just_refreshed(&self) -> bool {
-        self.refreshed && self.first_read != FirstRead::Done
-    }
-
-    /// An answer without messages.
-    pub(crate) fn empty(&self) -> Popped {
-        Popped {
-            tenant: self.request.tenant,
-            group: Arc::clone(&self.request.group),
-            conflation: self.conflation,
-            skipped: self.skipped,
-            damage: self.damage.map(Box::new),
-            ..Popped::default()
-        }
-    }
-}
-
 impl<F: Feature> Core<F> {
     pub(crate) fn step_pop(&mut self, key: OpKey, pop: &mut PopOp) -> StepResult {
-        if self.waitlists.are_pops_paused() {
-            return StepResult::Answer(Answer::Popped(Popped { paused: true, ..pop.empty() }));
-        }
-        let now_us = self.now_us();
-        pop.arrived_us.get_or_insert(now_us);
-        if pop.request.yields_to_kafka
-            && let Some(step) = self.yield_to_kafka(key, pop.request.tenant, &pop.request.group)
-        {
+        if let Some(step) = self.admit_pop(key, pop) {
             return step;
         }
-        // A pop that has waited for a message must not wait for the store as well, unless it may have to be refused.
-        let PopRequest { tenant, group, facades, .. } = &pop.request;
-        if *facades != FacadeRule::Ignore
-            && (!pop.has_followed_facades || self.kafka_members.facades().has_members(*tenant, group))
-            && let Some(step) = self.follow_facades(key, *tenant, group, *facades)
-        {
-            return step;
-        }
-        pop.has_followed_facades = true;
         let one = match self.targets(key, pop) {
             Targets::Pending => return StepResult::Pending,
             Targets::Absent => return self.found_nothing(key, pop, None),
@@ -167,20 +102,68 @@ impl<F: Feature> Core<F> {
             Targets::Groups => None,
         };
         self.note_queue_mode(&pop.groups);
-        let mut claims = Vec::new();
-        // The newest message may have been written by another broker.
-        if (self.conflates_any(&pop.groups) || !pop.registered.is_empty())
-            && self.refresh_once(key, &mut pop.refreshed, &[])
-        {
-            return StepResult::Pending;
-        }
-        // So may a message with a higher priority, or a queue that a listing lacks.
-        if (self.has_mixed_priorities(&pop.groups) || pop.discovery.is_from_listing())
-            && self.refresh_once(key, &mut pop.refreshed, &pop.groups)
-        {
+        if self.await_other_brokers(key, pop) {
             return StepResult::Pending;
         }
         self.count_skipped(pop);
+        let (claims, budget) = self.search(key, pop, one);
+        if self.ops[key].waits() > 0 {
+            if pop.progress == Progress::Outrun {
+                pop.progress = Progress::Searching;
+                // It would need that next.
+                self.refresh_once(key, &mut pop.refreshed, &pop.groups);
+            }
+            return StepResult::Pending;
+        }
+        if pop.discovery.is_cut()
+            && (claims.is_empty() || budget.is_left())
+            && let Some(step) = self.widen(key, pop)
+        {
+            return step;
+        }
+        if claims.is_empty() {
+            return if budget.lacks_bucket { self.fail_for_bucket() } else { self.found_nothing(key, pop, one) };
+        }
+        self.claim_or_wait(key, pop, one, claims, &budget)
+    }
+
+    /// Checks that its group may be popped. Returns what becomes of the pop if it cannot go on.
+    fn admit_pop(&mut self, key: OpKey, pop: &mut PopOp) -> Option<StepResult> {
+        if self.waitlists.are_pops_paused() {
+            return Some(StepResult::Answer(Answer::Popped(Popped { paused: true, ..pop.empty() })));
+        }
+        pop.arrived_us.get_or_insert(self.now_us());
+        if pop.request.yields_to_kafka
+            && let Some(step) = self.yield_to_kafka(key, pop.request.tenant, &pop.request.group)
+        {
+            return Some(step);
+        }
+        // A pop that has waited for a message must not wait for the store as well, unless it may have to be refused.
+        let PopRequest { tenant, group, facades, .. } = &pop.request;
+        if *facades != FacadeRule::Ignore
+            && (pop.progress == Progress::Arrived || self.kafka_members.facades().has_members(*tenant, group))
+            && let Some(step) = self.follow_facades(key, *tenant, group, *facades)
+        {
+            return Some(step);
+        }
+        if pop.progress == Progress::Arrived {
+            pop.progress = Progress::Searching;
+        }
+        None
+    }
+
+    /// Another broker may have written the newest message, one with a higher priority, or a queue that a listing lacks. Returns
+    /// whether the pop waits to learn that.
+    fn await_other_brokers(&mut self, key: OpKey, pop: &mut PopOp) -> bool {
+        let wants_newest = self.conflates_any(&pop.groups) || !pop.registered.is_empty();
+        let wants_first = self.has_mixed_priorities(&pop.groups) || pop.discovery.is_from_listing();
+        (wants_newest || wants_first)
+            && self.refresh_once(key, &mut pop.refreshed, if wants_newest { &[] } else { &pop.groups })
+    }
+
+    /// Finds what a pop could claim, and has what is missing read.
+    fn search(&mut self, key: OpKey, pop: &mut PopOp, one: Option<CursorKey>) -> (Vec<Claim>, PopBudget) {
+        let mut claims = Vec::new();
         let wait_for_more = self.may_wait_for_more(key);
         let mut budget = PopBudget {
             partitions: if wait_for_more { pop.partitions_max() } else { 1 },
@@ -203,22 +186,18 @@ impl<F: Feature> Core<F> {
         } else {
             self.check_groups_of(key, pop, &mut claims, &mut budget);
         }
-        if self.ops[key].waits() > 0 {
-            if std::mem::take(&mut pop.expects_nothing) {
-                // It would need that next.
-                self.refresh_once(key, &mut pop.refreshed, &pop.groups);
-            }
-            return StepResult::Pending;
-        }
-        if pop.discovery.is_cut()
-            && (claims.is_empty() || budget.is_left())
-            && let Some(step) = self.widen(key, pop)
-        {
-            return step;
-        }
-        if claims.is_empty() {
-            return if budget.lacks_bucket { self.fail_for_bucket() } else { self.found_nothing(key, pop, one) };
-        }
+        (claims, budget)
+    }
+
+    /// Claims what a pop has found, unless it waits for better, for more, or for room.
+    fn claim_or_wait(
+        &mut self,
+        key: OpKey,
+        pop: &mut PopOp,
+        one: Option<CursorKey>,
+        claims: Vec<Claim>,
+        budget: &PopBudget,
+    ) -> StepResult {
         if self.has_mixed_priorities(&pop.groups)
             && let Some(cursor) = self.moving.find(&pop.groups)
             && self.priority_of(self.groups[cursor.0].queue) > self.priority_of(self.groups[claims[0].group].queue)
@@ -246,8 +225,8 @@ impl<F: Feature> Core<F> {
             return StepResult::Pending;
         }
         self.note_turn(pop, claims[claims.len() - 1].group);
-        let options = ClaimOptions::of(&pop.request);
-        self.claim(key, options, claims);
+        self.claim(key, ClaimOptions::of(&pop.request), claims);
+        pop.progress = Progress::Claiming;
         StepResult::Pending
     }
 

@@ -9,13 +9,15 @@ use queen_model::{
     store::{Create, Load},
 };
 
-use super::first_pops::{Earlier, TRUSTED_US, TRUSTED_WITHOUT_QUEUE_US};
+use super::{
+    first_pops::{Earlier, TRUSTED_US, TRUSTED_WITHOUT_QUEUE_US},
+    progress::PopOp,
+};
 use crate::{
     core::Core,
     groups::{group::CursorState, scan::Scan},
     ops::{
         feature::Feature,
-        kind::PopOp,
         operations::{OpKey, Wait},
     },
     picker::run::Position,

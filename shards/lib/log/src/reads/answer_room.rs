@@ -39,7 +39,7 @@ impl AnswerRoom {
     pub(crate) fn set_budget<F: Feature>(&mut self, used_bytes: usize, total_bytes: usize, ops: &Operations<F>) {
         let Self { budget, promised, short } = self;
         promised.retain(|(key, _)| {
-            ops.get(*key).is_some_and(|op| op.committing || matches!(op.kind, Kind::Feature(_)) && !op.parked)
+            ops.get(*key).is_some_and(|op| op.is_claiming() || matches!(op.kind, Kind::Feature(_)) && !op.parked)
         });
         if !short.is_empty() {
             short.retain(|key, _| ops.get(*key).is_some_and(|op| !op.parked));

@@ -40,6 +40,9 @@ slots! {
     GroupSlot;
 }
 
+/// A group's cursor in a partition.
+pub(crate) type CursorKey = (GroupSlot, PartitionSlot);
+
 /// Values of type `V`, each in a slot of type `S`.
 #[derive(Debug)]
 pub(crate) struct Table<S, V> {

@@ -20,7 +20,7 @@ use crate::{
     ops::{feature::Feature, jobs::Job, operations::OpKey},
     picker::{ledger::Ledger, run::Position},
     pops::shared::write::{Joiner, SharedWrite},
-    rows::table::{GroupSlot, PartitionSlot},
+    rows::table::{CursorKey, GroupSlot, PartitionSlot},
 };
 
 /// Pushes join a segment until it has this size in bytes. A single push is never split.
@@ -379,7 +379,7 @@ impl<F: Feature> Core<F> {
     }
 
     /// Lets pops wait for a closed cursor, if it will have messages for them.
-    pub(crate) fn note_claimable(&mut self, cursor: (GroupSlot, PartitionSlot), ledger: &Ledger) {
+    pub(crate) fn note_claimable(&mut self, cursor: CursorKey, ledger: &Ledger) {
         if let Some(offset) = ledger.first_claimable(self.now_us()) {
             self.moving.begin(cursor, offset, self.cache[cursor.1].readable_end());
         }

@@ -26,7 +26,7 @@ use super::{
 use crate::{
     meter::HashMap,
     pops::shared::write::SharedWrite,
-    rows::table::{GroupSlot, PartitionSlot},
+    rows::table::{CursorKey, GroupSlot, PartitionSlot},
 };
 
 /// Writes join a batch until it has this size in bytes, or this number of rows.
@@ -82,7 +82,7 @@ pub(crate) struct BatchBuilder {
     appends: HashMap<PartitionSlot, AppendPlan>,
     cursors: Vec<CursorPlan>,
     /// The tags of the shared writes among them, and the size that their ledgers began with.
-    shared: BTreeMap<(GroupSlot, PartitionSlot), usize>,
+    shared: BTreeMap<CursorKey, usize>,
     ledger_bytes: usize,
     pops: Vec<PopPlan>,
     bytes: usize,
@@ -267,7 +267,7 @@ impl Commits {
     }
 
     /// The shared write of a cursor in the next batch.
-    pub(crate) fn shared(&self, cursor: (GroupSlot, PartitionSlot)) -> Option<&SharedWrite> {
+    pub(crate) fn shared(&self, cursor: CursorKey) -> Option<&SharedWrite> {
         let purpose = &self.next.cursors[*self.next.shared.get(&cursor)?].purpose;
         if let WritePurpose::Shared(write) = purpose { Some(write) } else { None }
     }
@@ -281,7 +281,7 @@ impl Commits {
     /// Adds dead letters to such a write. Returns its tag, the cursor's new version, and the write.
     pub(crate) fn join_shared(
         &mut self,
-        cursor: (GroupSlot, PartitionSlot),
+        cursor: CursorKey,
         letters: Vec<DeadLetter>,
     ) -> (usize, i64, &mut SharedWrite) {
         let tag = self.next.shared[&cursor];

@@ -14,7 +14,7 @@ use queen_model::{
 };
 
 use super::{
-    CursorKey, Gain, ShareOp, Shares, WAITS_MAX, lease_of, limits_of,
+    Gain, ShareOp, Shares, WAITS_MAX, lease_of, limits_of,
     pick::{Budget, Picked, pick_stored},
     read_share_cursor,
 };
@@ -24,7 +24,10 @@ use crate::{
     meter::tick,
     ops::operations::OpKey,
     picker::ledger::Settlement,
-    rows::{resolve::Resolution, table::GroupSlot},
+    rows::{
+        resolve::Resolution,
+        table::{CursorKey, GroupSlot},
+    },
 };
 
 /// One step has the segments of at most this many partitions read. After some such steps, a claim takes what is cached.

@@ -32,16 +32,11 @@ use crate::{
     ops::operations::{OpKey, StepResult, Wait},
     picker::Limits,
     pops::shared::write::{Joiner, SharedWrite},
-    rows::{
-        catch_up::ReadFor,
-        table::{GroupSlot, PartitionSlot},
-    },
+    rows::{catch_up::ReadFor, table::CursorKey},
 };
 
 /// A step ends once it waits for this many rows.
 const WAITS_MAX: u32 = 256;
-
-type CursorKey = (GroupSlot, PartitionSlot);
 
 /// The state of a member's request.
 #[derive(Debug)]

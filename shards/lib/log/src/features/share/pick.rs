@@ -11,16 +11,14 @@ use queen_model::{
     store::Load,
 };
 
-use super::{
-    CursorKey,
-    settle::{Letters, add_letters},
-};
+use super::settle::{Letters, add_letters};
 use crate::{
     features::Core,
     meter::tick,
     ops::operations::OpKey,
     picker::{Limits, Verdict},
     reads::read_ahead::segments_from,
+    rows::table::CursorKey,
 };
 
 /// One write passes at most this many stretches without records.

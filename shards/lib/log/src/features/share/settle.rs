@@ -15,7 +15,7 @@ use queen_model::{
 };
 
 use super::{
-    CursorKey, Gain, ShareOp, Shares, WAITS_MAX, lease_of, limits_of,
+    Gain, ShareOp, Shares, WAITS_MAX, lease_of, limits_of,
     pick::{Stretch, stretch_at},
     read_share_cursor,
 };
@@ -29,7 +29,7 @@ use crate::{
         ledger::{Ledger, Settlement},
     },
     reads::read_ahead::segment_at,
-    rows::resolve::Resolution,
+    rows::{resolve::Resolution, table::CursorKey},
 };
 
 const REJECTED: &str = "Rejected by a member of the share group";

@@ -5,7 +5,7 @@
 
 use std::mem;
 
-use super::{CursorKey, ShareOp, claim::Search};
+use super::{ShareOp, claim::Search};
 use crate::{
     features::Core,
     meter::tick,
@@ -13,6 +13,7 @@ use crate::{
         operations::{OpKey, StepResult},
         waitlists::Awaited,
     },
+    rows::table::CursorKey,
 };
 
 /// How often a claim looks again if nothing will wake it.

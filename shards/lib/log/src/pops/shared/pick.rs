@@ -23,7 +23,7 @@ use crate::{
         read_ahead::segments_from,
         slices::{Obstacle, ReadRange, Taken},
     },
-    rows::table::{GroupSlot, PartitionSlot},
+    rows::table::CursorKey,
 };
 
 /// A pop gives up at most this many messages in one write.
@@ -48,7 +48,7 @@ pub(crate) struct Picks {
 /// A pop's way through the spans.
 struct Picker {
     key: OpKey,
-    cursor: (GroupSlot, PartitionSlot),
+    cursor: CursorKey,
     /// What it may still take.
     left: ReadRange,
     taken: Taken,
@@ -67,7 +67,7 @@ impl<F: Feature> Core<F> {
     pub(crate) fn pick(
         &mut self,
         key: OpKey,
-        cursor @ (group, partition): (GroupSlot, PartitionSlot),
+        cursor @ (group, partition): CursorKey,
         range: ReadRange,
     ) -> Option<(Taken, Picks)> {
         self.cache.expire(partition, self.mono_us);
@@ -107,7 +107,7 @@ impl<F: Feature> Core<F> {
     }
 
     /// Whether a cursor's row has messages that its ledger has dropped, and no write has yet.
-    pub(crate) fn is_trimmed(&self, (group, partition): (GroupSlot, PartitionSlot), ledger: &Ledger) -> bool {
+    pub(crate) fn is_trimmed(&self, (group, partition): CursorKey, ledger: &Ledger) -> bool {
         let CursorState::Row(position) = self.groups[group].cursor_state(partition) else { return false };
         position.next < self.cache[partition].log_start
             && !self.is_open(group, partition)
@@ -189,7 +189,7 @@ impl<F: Feature> Core<F> {
     pub(crate) fn removed_from(
         &mut self,
         key: OpKey,
-        (group, partition): (GroupSlot, PartitionSlot),
+        (group, partition): CursorKey,
         ledger: &Ledger,
     ) -> Option<Vec<Range<u64>>> {
         let (now_us, row, cursor) = (self.now_us(), &self.cache[partition], self.groups[group].cursor(partition));
@@ -230,7 +230,7 @@ impl<F: Feature> Core<F> {
     pub(crate) fn claim_picked(
         &mut self,
         key: OpKey,
-        cursor @ (group, partition): (GroupSlot, PartitionSlot),
+        cursor @ (group, partition): CursorKey,
         (slices, picks): (&[Slice], &Picks),
         lease: Option<Lease>,
     ) -> (usize, i64) {

@@ -13,7 +13,7 @@ use crate::{
         operations::{OpKey, Wait},
     },
     picker::ledger::Ledger,
-    rows::table::{GroupSlot, PartitionSlot},
+    rows::table::{CursorKey, GroupSlot, PartitionSlot},
     writes::batch::WritePurpose,
 };
 
@@ -82,7 +82,7 @@ impl<F: Feature> Core<F> {
     /// the cursor's new version, and the write to change.
     pub(crate) fn join_write(
         &mut self,
-        (group, partition): (GroupSlot, PartitionSlot),
+        (group, partition): CursorKey,
         joiner: Joiner,
         letters: Vec<DeadLetter>,
     ) -> (usize, i64, &mut SharedWrite) {
@@ -108,7 +108,7 @@ impl<F: Feature> Core<F> {
     pub(crate) fn join_and_wait(
         &mut self,
         key: OpKey,
-        cursor: (GroupSlot, PartitionSlot),
+        cursor: CursorKey,
         letters: Vec<DeadLetter>,
     ) -> &mut SharedWrite {
         self.ops.wait(key, Wait::Cursor(cursor.0, cursor.1));
