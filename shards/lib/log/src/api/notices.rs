@@ -39,7 +39,7 @@ impl<T: Copy> Log<T> {
     pub fn store_was_replaced(&mut self) {
         self.core.cache.mark_all_stale();
         self.core.listings.forget_all();
-        self.features.kafka_transactions.forget_transactions(&mut self.core);
+        self.features.kafka_transactions.forget_all(&mut self.core);
         self.core.topics.forget_all(&mut self.core.ops);
         for group in self.core.groups.iter().map(|(group, _)| group).collect::<Vec<_>>() {
             self.core.forget_cursors(group);

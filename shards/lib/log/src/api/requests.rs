@@ -205,7 +205,7 @@ impl<T: Copy> Log<T> {
         let step = match &mut kind {
             Kind::Push(push) => core
                 .check_push(key, push)
-                .or_else(|| features.bounds.check_bounds(core, key, push))
+                .or_else(|| features.bounds.admit_push(core, key, push))
                 .unwrap_or_else(|| core.step_push(key, push)),
             Kind::Pop(pop) => core.step_pop(key, pop),
             Kind::Ack(ack) => core.step_ack(key, ack),

@@ -208,7 +208,7 @@ impl<F: Feature> Core<F> {
         let partition = match (self.make_partition(key, produce.request.tenant, &part.to), &produce.sender) {
             (Resolution::Found(partition), _) => partition,
             (Resolution::Pending, _) => return BatchState::Queued,
-            (_, Sender::Finisher(markers)) if !self.is_gone(key, markers, &part.to) => return BatchState::Queued,
+            (_, Sender::Finisher(markers)) if !self.confirm_gone(key, markers, &part.to) => return BatchState::Queued,
             (Resolution::Absent, _) => return BatchState::Done(Err(PartitionError::UnknownTopic)),
         };
         let route = self.route_of_batch(partition, role);
@@ -224,7 +224,7 @@ impl<F: Feature> Core<F> {
         let result = match judge(row.producers.known(), self.cached_writes_lost_at(partition), batch, role) {
             BatchDecision::Append => {
                 // A read costs less than a commit that is skipped.
-                if seems_stale(row.producers.known(), part, role) && !self.is_confirmed(key, partition) {
+                if seems_stale(row.producers.known(), part, role) && !self.confirm_partition(key, partition) {
                     return BatchState::Queued;
                 }
                 self.plan_batch(key, index, partition, &mut produce.request.parts[index], role);
@@ -248,7 +248,7 @@ impl<F: Feature> Core<F> {
             self.await_appends(key, partition);
             return BatchState::Queued;
         }
-        if !self.is_confirmed(key, partition) {
+        if !self.confirm_partition(key, partition) {
             return BatchState::Queued;
         }
         self.counters.duplicates += if result.is_ok() && !produce.has_markers() { part.batch().offsets() } else { 0 };

@@ -83,7 +83,7 @@ impl<F: Feature> Core<F> {
                 }
                 PartCheck::Ready(partition, known) => {
                     let repeats = known.iter().any(Option::is_some);
-                    if repeats && !(self.is_confirmed(key, partition) && self.are_options_confirmed(key, partition)) {
+                    if repeats && !(self.confirm_partition(key, partition) && self.confirm_options(key, partition)) {
                         // The store is asked first. It may have lost the originals, or another broker may have deleted
                         // the queue or shortened its window.
                         continue;

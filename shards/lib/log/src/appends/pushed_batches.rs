@@ -72,8 +72,8 @@ impl<F: Feature> Core<F> {
             return false;
         }
         let repeats_ids = known.iter().any(Option::is_some);
-        if (!are_all_new || repeats_ids) && !self.is_confirmed(key, partition)
-            || repeats_ids && !self.are_options_confirmed(key, partition)
+        if (!are_all_new || repeats_ids) && !self.confirm_partition(key, partition)
+            || repeats_ids && !self.confirm_options(key, partition)
         {
             return false;
         }

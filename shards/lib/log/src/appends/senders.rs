@@ -80,7 +80,7 @@ impl<F: Feature> Core<F> {
     /// Whether a partition that was not found is certainly gone, and needs no marker. If that is not known yet, the
     /// operation waits. The cache may have an older topic of that name, or lack a partition that another broker has
     /// made.
-    pub(crate) fn is_gone(&mut self, key: OpKey, markers: &Markers, of: &TopicPartition) -> bool {
+    pub(crate) fn confirm_gone(&mut self, key: OpKey, markers: &Markers, of: &TopicPartition) -> bool {
         let tenant = markers.id.tenant;
         let is_cached = self.cache.queue(tenant, &of.name).is_some_and(|it| self.cache[it].row.id == of.key.topic);
         if markers.checked.get(&of.key.topic).is_some_and(|&exists| !exists || is_cached) {

@@ -59,19 +59,19 @@ impl Features {
 
     pub(crate) fn step(&mut self, core: &mut Core, key: OpKey, op: &mut FeatureOp) -> StepResult {
         match op {
-            FeatureOp::Transaction(tx) => self.transactions.step_transaction(core, &mut self.bounds, key, tx),
+            FeatureOp::Transaction(tx) => self.transactions.step(core, &mut self.bounds, key, tx),
             FeatureOp::Room(tenant, arrival) => self.bounds.step_room(core, key, *tenant, arrival),
-            FeatureOp::Share(share) => self.shares.step_share(core, key, share),
+            FeatureOp::Share(share) => self.shares.step(core, key, share),
             FeatureOp::Queue(tenant, name) => answer_with_row(core.confirm_queue(key, *tenant, name), core),
             FeatureOp::QueueOfPartition(tenant, id) => answer_with_row(core.resolve_queue_of(key, *tenant, *id), core),
-            FeatureOp::KafkaTransaction(task) => self.kafka_transactions.step_kafka_transaction(core, key, task),
+            FeatureOp::KafkaTransaction(task) => self.kafka_transactions.step(core, key, task),
             FeatureOp::Admin(admin) => start_admin(core, key, admin.clone()),
             FeatureOp::DeleteRecords(left, _) => step_delete_records(core, key, left),
             FeatureOp::Timers(load) => {
                 core.start_feature_job(FeatureJob::ReadTimers(key), Work::Load(Load::Timers((**load).clone())));
                 StepResult::Pending
             }
-            FeatureOp::ChangeGroup(change) => change.step_change(core, key),
+            FeatureOp::ChangeGroup(change) => change.step(core, key),
         }
     }
 
@@ -93,9 +93,9 @@ impl Features {
             (FeatureJob::ReadTimers(op), Ok(Done::Loaded(Loaded::Timers(found)))) => {
                 core.finish(op, Answer::Timers(found.into()))
             }
-            (FeatureJob::Timers, Ok(Done::Loaded(Loaded::Timers(found)))) => timers.timers_read(core, found),
-            (FeatureJob::Timers, Err(_)) => timers.timers_not_read(core),
-            (FeatureJob::Retention(job), outcome) => self.retention.retention_done(core, job, outcome),
+            (FeatureJob::Timers, Ok(Done::Loaded(Loaded::Timers(found)))) => timers.look_done(core, found),
+            (FeatureJob::Timers, Err(_)) => timers.look_failed(core),
+            (FeatureJob::Retention(job), outcome) => self.retention.job_done(core, job, outcome),
             (FeatureJob::KafkaTransactions(job), Ok(Done::Admin(AdminOutcome::KafkaTransactions(done)))) => {
                 kafka_transactions.job_done(core, job, Ok(done))
             }
@@ -147,7 +147,7 @@ impl Features {
                     retention.append_reported(changed.queue, changed.partition, mono_us);
                 }
             }
-            Event::SharedWriteEnded(ticket, is_stored) => self.shares.share_written(core, ticket, is_stored),
+            Event::SharedWriteEnded(ticket, is_stored) => self.shares.write_ended(core, ticket, is_stored),
             Event::StartFound(key, partition, offset) => share_start_found(core, key, partition, offset),
             Event::OwnRead(key, read) => {
                 if let Some(tx) = TransactionOp::of(&mut core.ops, key) {
@@ -156,7 +156,7 @@ impl Features {
             }
             Event::ClockFailed => {
                 if retention.is_round_due(mono_us) {
-                    retention.end_retention_round(core);
+                    retention.end_round(core);
                 }
                 kafka_transactions.clock_failed(mono_us);
                 self.timers.clock_failed(mono_us);
@@ -190,14 +190,14 @@ impl Features {
     pub(crate) fn emit(&mut self, core: &mut Core) {
         self.transactions.emit_bundles(core);
         self.transactions.emit_key_reads(core);
-        self.kafka_transactions.emit_kafka_transactions(core);
+        self.kafka_transactions.emit(core);
         self.bounds.emit_counts(core);
     }
 
     /// The same for work that no request waits for.
     pub(crate) fn emit_own(&mut self, core: &mut Core) {
-        self.retention.start_retention(core);
-        self.timers.look_for_timers(core);
+        self.retention.emit(core);
+        self.timers.emit(core);
     }
 
     /// When a feature has to run next.

@@ -42,7 +42,7 @@ impl<F: Feature> Core<F> {
             self.cache[key].forgotten_by < job && (!rows.is_empty() || self.cache[key].known_by < job)
         };
         let (key, as_of_us) = (self.cache.partition_by_id(id).filter(is_current), self.jobs.current_started_us());
-        let Some(key) = key.filter(|&key| self.cache.admits(key, as_of_us, self.mono_us)) else {
+        let Some(key) = key.filter(|&key| self.cache.try_admit(key, as_of_us, self.mono_us)) else {
             self.note_load_end(load, None);
             return true;
         };

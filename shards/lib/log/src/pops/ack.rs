@@ -241,7 +241,7 @@ impl<F: Feature> Core<F> {
         // Whoever asks for a dead letter gets one, even if the queue keeps none of its own accord.
         let is_asked_for = |offset: &u64| acks.contains(&(*offset, AckStatus::Dead));
         let keeps_dead = queue.keeps_dead_letters();
-        if update.dead.is_some_and(|offset| !is_asked_for(&offset)) && !self.are_options_confirmed(key, partition) {
+        if update.dead.is_some_and(|offset| !is_asked_for(&offset)) && !self.confirm_options(key, partition) {
             return AckDecision::Pending;
         }
         let (row, reader) = (&self.cache[partition], Some(&*self.groups[group].name));
@@ -355,8 +355,8 @@ impl<F: Feature> Core<F> {
         }
         if search.has_unknown_id() {
             // Another broker may have stored the messages, or delivered them, since the rows were read.
-            let is_cursor_confirmed = self.is_cursor_confirmed(key, group, partition);
-            if !self.is_confirmed(key, partition) || !is_cursor_confirmed {
+            let is_cursor_confirmed = self.confirm_cursor(key, group, partition);
+            if !self.confirm_partition(key, partition) || !is_cursor_confirmed {
                 *known = None;
                 return None;
             }

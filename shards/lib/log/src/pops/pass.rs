@@ -96,7 +96,7 @@ impl<F: Feature> Core<F> {
     /// Moves a cursor past a cached message that has used up the delivery limit. The pop waits for that.
     pub(crate) fn give_up(&mut self, key: OpKey, cursor: CursorRef, offset: u64) {
         let CursorRef { group, partition, position } = cursor;
-        if !self.are_options_confirmed(key, partition) {
+        if !self.confirm_options(key, partition) {
             return;
         }
         let letter = self.letter_of_used_up((group, partition), offset, position.failures.attempts(offset));

@@ -164,7 +164,7 @@ impl<F: Feature> Core<F> {
     /// Finds what a pop could claim, and has what is missing read.
     fn search(&mut self, key: OpKey, pop: &mut PopOp, one: Option<CursorKey>) -> (Vec<Claim>, PopBudget) {
         let mut claims = Vec::new();
-        let wait_for_more = self.may_wait_for_more(key);
+        let wait_for_more = self.begin_read_round(key);
         let mut budget = PopBudget {
             partitions: if wait_for_more { pop.partitions_max() } else { 1 },
             messages: u64::from(pop.request.batch),

@@ -161,7 +161,7 @@ impl<F: Feature> Core<F> {
         let CursorRef { group, partition, position } = cursor;
         let Some(lease) = position.live_lease(at_us).filter(|lease| lease.id == id) else {
             // Another broker may have granted or renewed it since the cursor was read.
-            return self.is_cursor_confirmed(key, group, partition);
+            return self.confirm_cursor(key, group, partition);
         };
         let Some(renewal) = renewed(lease, at_us, slack_us) else { return true };
         if self.can_plan_writes() {

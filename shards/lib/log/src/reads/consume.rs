@@ -74,7 +74,7 @@ impl Budget {
 
 impl<F: Feature> Core<F> {
     pub(crate) fn step_consume(&mut self, key: OpKey, request: &ConsumeRequest) -> StepResult {
-        let wait_for_more = self.may_wait_for_more(key);
+        let wait_for_more = self.begin_read_round(key);
         let mut budget = Budget {
             bytes: request.max_bytes,
             skips: SKIPS_MAX,
@@ -122,7 +122,7 @@ impl<F: Feature> Core<F> {
         let row = &self.cache[partition];
         // Another broker may have written up to there.
         let is_ahead = entry.offset > row.next || entry.consumer.last_epoch > Some(row.epochs.current());
-        if is_ahead && !self.is_confirmed(key, partition) {
+        if is_ahead && !self.confirm_partition(key, partition) {
             return Ok(PartitionBatches::default());
         }
         let mut found = check_position(entry, self.cache[partition].watermarks(), &self.cache[partition].epochs)?;

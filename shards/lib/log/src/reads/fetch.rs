@@ -22,7 +22,7 @@ impl<F: Feature> Core<F> {
         if self.refresh_once(key, &mut fetch.refreshed, &[]) {
             return StepResult::Pending;
         }
-        let wait_for_more = self.may_wait_for_more(key);
+        let wait_for_more = self.begin_read_round(key);
         let mut bytes_left = fetch.request.max_bytes;
         let mut bytes = 0;
         let mut answer = Vec::with_capacity(fetch.request.entries.len());
@@ -122,7 +122,7 @@ impl<F: Feature> Core<F> {
         // Another broker may have written up to there.
         let is_ahead = entry.offset > self.cache[partition].next;
         if self.reread_partition(key, partition, ReadFor::Fetch(entry.offset))
-            || is_ahead && !self.is_confirmed(key, partition)
+            || is_ahead && !self.confirm_partition(key, partition)
             || fetch.request.max_wait_ms == 0 && self.await_deferred_end(key, partition)
         {
             return None;

@@ -70,7 +70,7 @@ impl<F: Feature> Core<F> {
     pub(crate) fn converted(&mut self, id: PartitionId, wait: &Wait, segments: Vec<Segment>) {
         if let Some(key) = self.cache.partition_by_id(id)
             && self.cache[key].forgotten_by < self.jobs.current()
-            && self.cache.admits(key, self.jobs.current_started_us(), self.mono_us)
+            && self.cache.try_admit(key, self.jobs.current_started_us(), self.mono_us)
         {
             self.cache.put_converted(key, segments, self.jobs.current_started_us());
         }

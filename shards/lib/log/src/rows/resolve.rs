@@ -72,7 +72,7 @@ impl<F: Feature> Core<F> {
 
     /// Whether the store has confirmed everything known about a partition since the operation came. If it has not, the
     /// operation waits until it does.
-    pub(crate) fn is_confirmed(&mut self, key: OpKey, partition: PartitionSlot) -> bool {
+    pub(crate) fn confirm_partition(&mut self, key: OpKey, partition: PartitionSlot) -> bool {
         let row = &self.cache[partition];
         if !self.is_store_shared() || row.confirmed_by > self.ops[key].last_job_before {
             return true;
@@ -87,7 +87,7 @@ impl<F: Feature> Core<F> {
     }
 
     /// The same for a group's cursor in a partition.
-    pub(crate) fn is_cursor_confirmed(&mut self, key: OpKey, group: GroupSlot, partition: PartitionSlot) -> bool {
+    pub(crate) fn confirm_cursor(&mut self, key: OpKey, group: GroupSlot, partition: PartitionSlot) -> bool {
         if !self.may_cursor_be_old(key, group, partition) {
             return true;
         }
@@ -102,8 +102,8 @@ impl<F: Feature> Core<F> {
         self.is_store_shared() && cursor().is_none_or(|cursor| cursor.confirmed_by <= self.ops[key].last_job_before)
     }
 
-    /// [The same](Self::is_confirmed) for the options of a partition's queue. Nothing is dropped by options that another broker has changed.
-    pub(crate) fn are_options_confirmed(&mut self, key: OpKey, partition: PartitionSlot) -> bool {
+    /// [The same](Self::confirm_partition) for the options of a partition's queue. Nothing is dropped by options that another broker has changed.
+    pub(crate) fn confirm_options(&mut self, key: OpKey, partition: PartitionSlot) -> bool {
         let row = &self.cache.queue_of(partition).row;
         if !self.is_store_shared() || self.ops[key].confirmed.contains(&row.id) {
             return true;
@@ -113,8 +113,8 @@ impl<F: Feature> Core<F> {
         !matches!(self.confirm_queue(key, tenant, &name), Resolution::Pending)
     }
 
-    /// Whether an operation that has found messages may still wait for more to be read.
-    pub(crate) fn may_wait_for_more(&mut self, key: OpKey) -> bool {
+    /// Counts a round of reads. Returns whether an operation that has found messages may still wait for more.
+    pub(crate) fn begin_read_round(&mut self, key: OpKey) -> bool {
         let op = &mut self.ops[key];
         op.rounds += 1;
         op.rounds <= READ_ROUNDS_MAX

@@ -35,7 +35,7 @@ impl ChangeOp {
         Self { change, after: None, done: GroupChanged::default() }
     }
 
-    pub(crate) fn step_change(&self, core: &mut Core, key: OpKey) -> StepResult {
+    pub(crate) fn step(&self, core: &mut Core, key: OpKey) -> StepResult {
         if let GroupAction::Seek { .. } = self.change.action
             && let Some(step) = core
                 .yield_to_kafka(key, self.change.tenant, &self.change.group)

@@ -57,7 +57,7 @@ impl Features {
             AdminOutcome::Group(step) => group_step_done(core, key, step),
             AdminOutcome::KafkaGroups(outcome) => self.group_job_done(core, key, outcome),
             AdminOutcome::KafkaTransactions(TransactionOutcome::Page(page)) => {
-                self.kafka_transactions.transactions_listed(core, key, page)
+                self.kafka_transactions.listed(core, key, page)
             }
             AdminOutcome::Traced => {
                 if let Some(FeatureOp::Admin(Admin::Trace(new))) = core.ops.feature(key) {

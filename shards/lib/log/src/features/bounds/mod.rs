@@ -49,7 +49,7 @@ pub(crate) enum Verdict {
 
 impl Bounds {
     /// Admits all of a push or none. Returns `None` if it may go on.
-    pub(crate) fn check_bounds(&mut self, core: &mut Core, key: OpKey, op: &mut PushOp) -> Option<StepResult> {
+    pub(crate) fn admit_push(&mut self, core: &mut Core, key: OpKey, op: &mut PushOp) -> Option<StepResult> {
         if op.is_admitted || !core.has_job_options {
             return None;
         }
@@ -203,7 +203,7 @@ fn count_new(core: &mut Core, key: OpKey, queue: QueueSlot, part: &PushPart) -> 
         Resolution::Found(partition) => {
             let PartCheck::Ready(_, known) = core.check_ids(key, partition, records) else { return None };
             // Another broker may have stored them.
-            if !core.is_confirmed(key, partition) {
+            if !core.confirm_partition(key, partition) {
                 return None;
             }
             if !batches.is_empty() {

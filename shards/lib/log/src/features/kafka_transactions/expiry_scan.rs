@@ -267,7 +267,7 @@ impl KafkaTransactions {
     /// skips this one, because the cached log end is out of date, or nobody else will end the transaction.
     pub(super) fn sweep(&mut self, core: &mut Core, key: OpKey, suspect: &Suspect) -> StepResult {
         let Some(slot) = core.cache.partition_by_id(suspect.partition) else { return done() };
-        if !core.is_confirmed(key, slot) {
+        if !core.confirm_partition(key, slot) {
             return StepResult::Pending;
         }
         self.note_log_end(core, suspect.partition, core.cache[slot].stable(), core.cache[slot].next, 0);

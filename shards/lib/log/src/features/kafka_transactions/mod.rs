@@ -123,7 +123,7 @@ impl KafkaTransactions {
         }
     }
 
-    pub(crate) fn step_kafka_transaction(&mut self, core: &mut Core, key: OpKey, task: &Task) -> StepResult {
+    pub(crate) fn step(&mut self, core: &mut Core, key: OpKey, task: &Task) -> StepResult {
         let answered = match task {
             Task::Request(TransactionRequest::Read(id)) => self.read_row(core, key, id),
             Task::Request(TransactionRequest::Peek(id)) => self.peek_row(core, key, id),
@@ -207,7 +207,7 @@ impl KafkaTransactions {
     }
 
     /// Answers a request for a list. Transactions that were finished here may not have that in their rows yet.
-    pub(crate) fn transactions_listed(&mut self, core: &mut Core, key: OpKey, mut page: Vec<ListedTransaction>) {
+    pub(crate) fn listed(&mut self, core: &mut Core, key: OpKey, mut page: Vec<ListedTransaction>) {
         let Some(&mut Task::Request(TransactionRequest::List(tenant, _))) = task(&mut core.ops, key) else { return };
         for listed in &mut page {
             if let TransactionState::Ending(decision) = listed.state
@@ -220,24 +220,24 @@ impl KafkaTransactions {
     }
 
     /// Starts the jobs that are due.
-    pub(crate) fn emit_kafka_transactions(&mut self, core: &mut Core) {
+    pub(crate) fn emit(&mut self, core: &mut Core) {
         self.tend_rows(core);
         while let Some(ids) = self.rows.reads.take() {
-            self.start_transaction_job(core, TransactionJob::Read(ids));
+            self.start_job(core, TransactionJob::Read(ids));
         }
         while let Some(mut writes) = self.rows.writes.take() {
             writes.sort_unstable_by(|a, b| a.id.cmp(&b.id));
-            self.start_transaction_job(core, TransactionJob::Write(writes));
+            self.start_job(core, TransactionJob::Write(writes));
         }
         while let Some(ends) = self.finishers.offsets.take() {
-            self.start_transaction_job(core, TransactionJob::EndOffsets(ends));
+            self.start_job(core, TransactionJob::EndOffsets(ends));
         }
         if self.expiry_scan.begin(core.mono_us) {
-            self.start_transaction_job(core, TransactionJob::Unfinished);
+            self.start_job(core, TransactionJob::Unfinished);
         }
     }
 
-    fn start_transaction_job(&mut self, core: &mut Core, job: TransactionJob) {
+    fn start_job(&mut self, core: &mut Core, job: TransactionJob) {
         if let Some(jobs) = self.jobs_like(&job) {
             *jobs += 1;
         }
@@ -260,7 +260,7 @@ impl KafkaTransactions {
         if let Err(StoreFailure::Refused(_)) = outcome
             && let Some(jobs) = split(&job)
         {
-            return jobs.into_iter().for_each(|job| self.start_transaction_job(core, job));
+            return jobs.into_iter().for_each(|job| self.start_job(core, job));
         }
         match (Arc::unwrap_or_clone(job), outcome) {
             (TransactionJob::Read(ids), Ok(TransactionOutcome::Rows(rows))) => {
@@ -295,7 +295,7 @@ impl KafkaTransactions {
     }
 
     /// Drops what is known of transactions, because the store may have lost writes.
-    pub(crate) fn forget_transactions(&mut self, core: &mut Core) {
+    pub(crate) fn forget_all(&mut self, core: &mut Core) {
         self.rows.forget_all(core.jobs.last());
         // Each may replace a decision whose markers are lost.
         for write in std::mem::take(&mut self.rows.writes.waiting) {
@@ -339,7 +339,7 @@ fn list_producers(core: &mut Core, key: OpKey, tenant: TenantId, of: &TopicParti
         Resolution::Absent => return Some(TransactionAnswer::Producers(None)),
     };
     let producers = match core.resolve_index(key, queue, of.key.index, false) {
-        Resolution::Found(slot) if !core.is_confirmed(key, slot) || core.read_log_end(key, slot) => return None,
+        Resolution::Found(slot) if !core.confirm_partition(key, slot) || core.read_log_end(key, slot) => return None,
         Resolution::Found(slot) => core.cache[slot].producers.known().map(Producers::list).unwrap_or_default(),
         Resolution::Pending => return None,
         Resolution::Absent => Vec::new(),

@@ -50,7 +50,7 @@ fn prefetch_partition(core: &mut Core, key: OpKey, partition: PartitionKey, prod
     let row = &core.cache[slot];
     let agrees = row.producers.known().is_some_and(|known| known.open_serial(producer_id) == open);
     if (row.stale || !agrees) && !row.inflight.any() {
-        core.is_confirmed(key, slot);
+        core.confirm_partition(key, slot);
     }
 }
 

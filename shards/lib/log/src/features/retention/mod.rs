@@ -83,7 +83,7 @@ impl Retention {
     }
 
     /// Starts the jobs that are due.
-    pub(crate) fn start_retention(&mut self, core: &mut Core) {
+    pub(crate) fn emit(&mut self, core: &mut Core) {
         if self.is_round_due(core.mono_us) {
             self.start_round(core);
         }
@@ -99,11 +99,11 @@ impl Retention {
     }
 
     /// Processes the outcome of a job. What has failed is tried again in the next round.
-    pub(crate) fn retention_done(&mut self, core: &mut Core, job: RetentionJob, outcome: Result<Done, StoreFailure>) {
+    pub(crate) fn job_done(&mut self, core: &mut Core, job: RetentionJob, outcome: Result<Done, StoreFailure>) {
         let (retention, mono_us) = (&mut *self, core.mono_us);
         match (job, outcome) {
             (RetentionJob::Round, Ok(done)) => self.round_step_done(core, done),
-            (RetentionJob::Round, Err(_)) => self.end_retention_round(core),
+            (RetentionJob::Round, Err(_)) => self.end_round(core),
             (RetentionJob::Sweep { queue, after }, Ok(Done::Loaded(Loaded::Partitions(page)))) => {
                 retention.sizes.swept(queue, after, &page, mono_us);
             }

@@ -72,8 +72,8 @@ impl Retention {
         let is_pruning = matches!(done, Done::Admin(AdminOutcome::Pruned { more: true }));
         match done {
             Done::Admin(AdminOutcome::Pruned { .. }) => {}
-            Done::Loaded(Loaded::Queues(page)) => self.retention_queues_loaded(core, &page),
-            Done::Loaded(Loaded::Queue(found)) => self.retention_queue_reloaded(core, found.map(|(row, _)| row)),
+            Done::Loaded(Loaded::Queues(page)) => self.queues_loaded(core, &page),
+            Done::Loaded(Loaded::Queue(found)) => self.queue_reloaded(core, found.map(|(row, _)| row)),
             Done::Admin(AdminOutcome::Retained { starts, resume_after, jumps }) => {
                 core.measure_jumps(jumps, None);
                 self.retained(core, &starts, resume_after);
@@ -86,11 +86,11 @@ impl Retention {
         } else {
             self.sizes.catch_up(core.mono_us);
             self.reclaim.is_wanted = true;
-            self.end_retention_round(core);
+            self.end_round(core);
         }
     }
 
-    fn retention_queues_loaded(&mut self, core: &mut Core, page: &[(QueueRow, Vec<GroupRow>)]) {
+    fn queues_loaded(&mut self, core: &mut Core, page: &[(QueueRow, Vec<GroupRow>)]) {
         let rounds = &mut self.rounds;
         rounds.next_page = page.get(QUEUES_PER_PAGE as usize - 1).map(|(last, _)| last.id);
         for (row, _) in page {
@@ -99,7 +99,7 @@ impl Retention {
         }
     }
 
-    fn retention_queue_reloaded(&mut self, core: &mut Core, row: Option<QueueRow>) {
+    fn queue_reloaded(&mut self, core: &mut Core, row: Option<QueueRow>) {
         let remaining = &mut self.rounds.remaining;
         let (queue, Retain { after, .. }, _) = remaining.pop().expect("the step that waits for it");
         let step = row.filter(|row| row.id == queue.id).as_ref().and_then(first_step);
@@ -123,7 +123,7 @@ impl Retention {
     }
 
     /// Ends a round, because it is complete or the store is unavailable. The next one starts after the interval.
-    pub(crate) fn end_retention_round(&mut self, core: &mut Core) {
+    pub(crate) fn end_round(&mut self, core: &mut Core) {
         let interval_us = self.rounds.interval_us;
         self.rounds =
             Rounds { interval_us, due_us: core.mono_us + interval_us.unwrap_or_default(), ..Rounds::default() };

@@ -237,7 +237,7 @@ fn is_available(core: &mut Core, (group, partition): CursorKey) -> bool {
 /// Finds where a group starts in a partition without a cursor. Returns whether the operation has to wait.
 fn read_start(core: &mut Core, key: OpKey, (group, partition): CursorKey) -> bool {
     let stamp_us = core.groups[group].start_us();
-    if stamp_us > 0 && !core.is_confirmed(key, partition) {
+    if stamp_us > 0 && !core.confirm_partition(key, partition) {
         return true;
     }
     let (group, row) = (&core.groups[group], &core.cache[partition]);

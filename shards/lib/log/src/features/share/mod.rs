@@ -112,7 +112,7 @@ fn lease_of(request: &ShareRequest, now_us: i64) -> Lease {
 }
 
 impl Shares {
-    pub(crate) fn step_share(&mut self, core: &mut Core, key: OpKey, op: &mut ShareOp) -> StepResult {
+    pub(crate) fn step(&mut self, core: &mut Core, key: OpKey, op: &mut ShareOp) -> StepResult {
         op.arrived_us.get_or_insert(core.now_us());
         let has_planned_all = self.plan_settles(core, key, op);
         let claims = has_planned_all && op.claimed.is_empty() && op.request.records_max > 0;
@@ -141,7 +141,7 @@ impl Shares {
     }
 
     /// Gives an operation its part of a write that is stored. After any other outcome, its next step plans that again.
-    pub(crate) fn share_written(&mut self, core: &mut Core, ticket: usize, is_stored: bool) {
+    pub(crate) fn write_ended(&mut self, core: &mut Core, ticket: usize, is_stored: bool) {
         let (key, gain) = self.gains.remove(ticket);
         if !is_stored {
             return;

@@ -126,7 +126,7 @@ pub(super) fn pick_stored(
     let (row, queue) = (&core.cache[partition], core.cache.queue_of(partition));
     let new = ledger.run_end()..row.readable_end();
     let is_visible = core.groups[group].visible_us(new.start, row, queue) <= now_us;
-    if new.start > new.end && !core.is_confirmed(key, partition) {
+    if new.start > new.end && !core.confirm_partition(key, partition) {
         return picked;
     }
     for span in ledger.due(now_us) {
@@ -200,7 +200,7 @@ fn pick_records(
 
 /// Gives up a span whose last lease has expired. Returns whether it has come to its end.
 fn pick_used_up(core: &mut Core, key: OpKey, cursor: CursorKey, span: &Span, picked: &mut Picked) -> bool {
-    if !core.are_options_confirmed(key, cursor.1) {
+    if !core.confirm_options(key, cursor.1) {
         return false;
     }
     match add_letters(core, cursor, span, false, &mut picked.letters) {

@@ -112,8 +112,8 @@ impl Shares {
         drop(ledger);
         if changes.settled.is_empty() && changes.renewed.is_empty() && !releases && !core.is_open(group, partition) {
             // Another broker may have delivered the records, or removed them.
-            let is_certain = core.is_cursor_confirmed(key, group, partition)
-                && (acks.is_empty() || core.is_confirmed(key, partition));
+            let is_certain = core.confirm_cursor(key, group, partition)
+                && (acks.is_empty() || core.confirm_partition(key, partition));
             return is_certain.then_some(state);
         }
         if core.await_cursor_turn(key, group, partition) {
@@ -158,7 +158,7 @@ fn settled_cursor(
         let has_row = matches!(core.groups[group].cursor_state(partition), CursorState::Row(_));
         if has_row || core.is_open(group, partition) {
             return Ok((group, partition));
-        } else if core.is_cursor_confirmed(key, group, partition) {
+        } else if core.confirm_cursor(key, group, partition) {
             return Err(Hindrance::Refused(SettleError::NotHeld));
         }
     }
@@ -220,7 +220,7 @@ fn changes_for(
                 changes.settled.push((from..to, core.retry_of(cursor.1, &span, true, None)));
             }
             ShareAck::Release | ShareAck::Reject => {
-                if ack == ShareAck::Release && !core.are_options_confirmed(key, cursor.1) {
+                if ack == ShareAck::Release && !core.confirm_options(key, cursor.1) {
                     return Err(Hindrance::Pending);
                 }
                 let until = add_letters(core, cursor, &span, ack == ShareAck::Reject, &mut changes.letters);

@@ -112,7 +112,7 @@ impl Firing {
 
     /// Decides the writes of a firing. Returns `None` while rows are being read or created. `held` has its timers if they
     /// were read again.
-    pub(crate) fn decide_firing(
+    pub(crate) fn decide(
         &mut self,
         core: &mut Core,
         key: OpKey,

@@ -182,7 +182,7 @@ impl Timers {
     }
 
     /// Begins a round if one is due.
-    pub(crate) fn look_for_timers(&mut self, core: &mut Core) {
+    pub(crate) fn emit(&mut self, core: &mut Core) {
         if self.due_us().is_some_and(|due_us| due_us <= core.mono_us) {
             let load = self.begin(core.is_store_shared(), core.mono_us);
             core.start_feature_job(FeatureJob::Timers, Work::Load(Load::Timers(load)));
@@ -190,13 +190,13 @@ impl Timers {
     }
 
     /// Handles a look that has failed.
-    pub(crate) fn timers_not_read(&mut self, core: &mut Core) {
+    pub(crate) fn look_failed(&mut self, core: &mut Core) {
         (self.round, self.is_count_stale) = (Round::Idle, true);
         self.look_us = Some(core.mono_us + RETRY_US);
     }
 
     /// Fires what a look has found, and decides when to look again.
-    pub(crate) fn timers_read(&mut self, core: &mut Core, found: TimersFound) {
+    pub(crate) fn look_done(&mut self, core: &mut Core, found: TimersFound) {
         let TimersFound { mut rows, more, upcoming, pending, now_us } = found;
         core.read_clock(now_us);
         let (is_shared, mono_us) = (core.is_store_shared(), core.mono_us);
@@ -296,7 +296,7 @@ impl Timers {
     }
 
     /// Notes the writes of timers that were committed at `now_us`.
-    pub(crate) fn timers_written(&mut self, core: &mut Core, writes: &[TimerWrite], now_us: i64) {
+    pub(crate) fn note_written(&mut self, core: &mut Core, writes: &[TimerWrite], now_us: i64) {
         for write in writes {
             self.changed(core.mono_us);
             let due_us = match write.change {

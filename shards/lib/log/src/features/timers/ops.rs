@@ -108,7 +108,7 @@ fn check_limit(timers: &TimerOps, held: &TimersFound) -> Result<(), Rollback> {
 
 impl Timers {
     /// Counts the operations of a client's transaction that was committed.
-    pub(crate) fn count_timer_ops(&mut self, writes: &[TimerWrite]) {
+    pub(crate) fn count_ops(&mut self, writes: &[TimerWrite]) {
         let scheduled = writes.iter().filter(|write| write.is_schedule()).count();
         self.figures.scheduled += scheduled as u64;
         self.figures.cancelled += (writes.len() - scheduled) as u64;

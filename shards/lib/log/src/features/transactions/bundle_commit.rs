@@ -98,14 +98,14 @@ impl Transactions {
             let (own_numbers, rest) = numbers.split_at(member.timers.iter().filter(|it| it.is_schedule()).count());
             numbers = rest;
             core.counters.dead += u64::from(member.dead.is_some());
-            timers.timers_written(core, &member.timers, now_us);
+            timers.note_written(core, &member.timers, now_us);
             core.keys_written(&member.keys);
             letters_removed(core, &member.letters);
             self.unlock(core, member.locks);
             if let Some(FeatureOp::Transaction(tx)) = core.ops.feature(member.op) {
                 tx.committed(now_us, own, own_numbers);
                 if tx.firing.is_none() {
-                    timers.count_timer_ops(&member.timers);
+                    timers.count_ops(&member.timers);
                 }
                 core.ops.make_ready(member.op);
             }

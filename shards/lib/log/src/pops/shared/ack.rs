@@ -195,7 +195,7 @@ impl<F: Feature> Core<F> {
             group.items.iter().map(|&item| acks[item].transaction_id.as_deref().expect("it is in a group")).collect();
         let search = AckSearch::resume_in_spans(&mut group.search, ids.len(), &self.groups[cursor.group].name);
         self.search_own_spans(key, search, &ids, cursor.partition, own).then_some(())?;
-        if !search.has_found_all_in(own) && !self.are_rows_confirmed(key, cursor) {
+        if !search.has_found_all_in(own) && !self.confirm_rows(key, cursor) {
             // Another broker may have delivered the messages, or extended their lease.
             group.search = None;
             return None;
@@ -207,9 +207,9 @@ impl<F: Feature> Core<F> {
     }
 
     /// Whether a cursor and its partition were read or written since an operation came. If not, it waits for that.
-    pub(crate) fn are_rows_confirmed(&mut self, key: OpKey, CursorRef { group, partition, .. }: CursorRef) -> bool {
+    pub(crate) fn confirm_rows(&mut self, key: OpKey, CursorRef { group, partition, .. }: CursorRef) -> bool {
         if !self.may_cursor_be_old(key, group, partition) {
-            return self.is_confirmed(key, partition);
+            return self.confirm_partition(key, partition);
         }
         if self.groups[group].is_busy(partition) {
             self.ops.wait(key, Wait::Cursor(group, partition));
@@ -276,7 +276,7 @@ impl<F: Feature> Core<F> {
             Fate::Rejected => Some((Settlement::Done, true)),
             Fate::GivenUp => {
                 let given_up = (Settlement::Done, options.keeps_dead_letters());
-                self.are_options_confirmed(key, cursor.partition).then_some(given_up)
+                self.confirm_options(key, cursor.partition).then_some(given_up)
             }
             Fate::Retry { has_failed } => {
                 Some((self.retry_of(cursor.partition, span, has_failed, ack.retry_after_ms.map(u64::from)), false))

@@ -63,7 +63,7 @@ impl<F: Feature> Core<F> {
 
     /// Reads a cursor again if another broker may have changed it. Returns whether the operation has to wait for that.
     pub(crate) fn reread_if_old(&mut self, key: OpKey, cursor: CursorRef) -> bool {
-        self.may_cursor_be_old(key, cursor.group, cursor.partition) && !self.are_rows_confirmed(key, cursor)
+        self.may_cursor_be_old(key, cursor.group, cursor.partition) && !self.confirm_rows(key, cursor)
     }
 
     /// Whether a lease is in the cached spans of a cursor. It never becomes a run again.
@@ -101,7 +101,7 @@ impl<F: Feature> Core<F> {
             // An open write that ends the lease may yet fail.
             let is_stored = stored.is_some() && self.is_open(group, partition);
             if !is_stored && self.ledger(group, partition).live_lease(id, *from_us).is_none() {
-                return !self.are_rows_confirmed(key, cursor);
+                return !self.confirm_rows(key, cursor);
             }
             if self.can_plan_writes() && !self.await_cursor_turn(key, group, partition) {
                 self.join_and_wait(key, (group, partition), Vec::new()).ledger.extend(0..u64::MAX, wanted);

@@ -72,7 +72,7 @@ impl<F: Feature> Core<F> {
     ) -> Option<(Taken, Picks)> {
         self.cache.expire(partition, self.mono_us);
         let (ledger, now_us) = (self.ledger(group, partition), self.now_us());
-        if ledger.run_end() > self.cache[partition].readable_end() && !self.is_confirmed(key, partition) {
+        if ledger.run_end() > self.cache[partition].readable_end() && !self.confirm_partition(key, partition) {
             return None;
         }
         let picks = Picks { run_end: ledger.run_end(), ledger_bytes: ledger.memory_bytes(), ..Picks::default() };
@@ -141,7 +141,7 @@ impl<F: Feature> Core<F> {
                 picker.picks.empty.push(from..batch.next().min(to));
                 picker.left.messages = 0;
             } else if verdict == Verdict::GiveUp && segment.is_some() {
-                self.are_options_confirmed(key, partition).then_some(())?;
+                self.confirm_options(key, partition).then_some(())?;
                 let Picks { letters, given_up, .. } = &mut picker.picks;
                 letters.extend(self.letter_of_used_up(cursor, from, span.attempts()));
                 given_up.push(from);

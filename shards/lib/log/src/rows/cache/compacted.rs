@@ -79,7 +79,7 @@ impl Cache {
 
     /// Whether the segments that a job has brought may be cached. They may have expired on their way, while the broker was
     /// paused. If the next ones are as late, the store is just slow, and its readers have to get something.
-    pub(crate) fn admits(&mut self, key: PartitionSlot, as_of_us: u64, mono_us: u64) -> bool {
+    pub(crate) fn try_admit(&mut self, key: PartitionSlot, as_of_us: u64, mono_us: u64) -> bool {
         // So the next sweep only comes when their readers have had their turn.
         self.expire(key, mono_us);
         let partition = &mut self.partitions[key];

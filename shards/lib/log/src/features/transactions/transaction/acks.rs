@@ -95,7 +95,7 @@ impl TransactionOp {
             for row in rows {
                 match core.cursor_of(key, self.tenant(), &row.group, row.partition) {
                     Ok(Some(cursor)) if has_live_lease(core, &cursor, lease) => guard = Some(cursor),
-                    Ok(Some(cursor)) if !core.is_cursor_confirmed(key, cursor.group, cursor.partition) => {
+                    Ok(Some(cursor)) if !core.confirm_cursor(key, cursor.group, cursor.partition) => {
                         return Ok(false);
                     }
                     Ok(Some(_)) | Err(_) => {}

@@ -308,7 +308,7 @@ fn with_one_lease(mut request: AckRequest) -> AckRequest {
 }
 
 impl Transactions {
-    pub(crate) fn step_transaction(
+    pub(crate) fn step(
         &mut self,
         core: &mut Core,
         bounds: &mut Bounds,
@@ -383,7 +383,7 @@ impl Transactions {
         }
         let (tenant, held) = (tx.request.tenant, tx.timers.as_deref());
         let timers = match &mut tx.firing {
-            Some(firing) => firing.decide_firing(core, key, held)?,
+            Some(firing) => firing.decide(core, key, held)?,
             None if tx.request.timers.ops.is_empty() => Some(TimerPlan::default()),
             None => decide_timer_ops(core, key, tenant, &tx.request.timers, held, tx.was_rejected)?,
         };
@@ -410,7 +410,7 @@ impl Transactions {
                 PartCheck::Ready(partition, known) => match known.iter().position(Option::is_some) {
                     None => writes.parts.push(PartWrite { index, partition, known }),
                     // The store may have lost the original, or another broker may have shortened the window.
-                    Some(_) if !(core.is_confirmed(key, partition) && core.are_options_confirmed(key, partition)) => {
+                    Some(_) if !(core.confirm_partition(key, partition) && core.confirm_options(key, partition)) => {
                         is_ready = false;
                     }
                     Some(message) if !tx.request.skips_duplicates => {

@@ -95,7 +95,7 @@ fn decide_cycle(
     let CursorRef { group, partition, position } = cursor;
     let Some(lease) = position.live_lease(core.now_us()).filter(|live| Some(live.id) == ack.lease) else {
         // Another broker may have granted the lease since the cursor was read.
-        return if core.is_cursor_confirmed(key, group, partition) { Err(lost) } else { Ok(false) };
+        return if core.confirm_cursor(key, group, partition) { Err(lost) } else { Ok(false) };
     };
     let Some(next) = next_after_cycle(core, key, ack, search, cursor)? else { return Ok(false) };
     let (row, reader) = (&core.cache[partition], Some(&*ack.group));
@@ -128,7 +128,7 @@ fn next_after_cycle(
         let target = search.targets(&position).next();
         // Another broker may have stored the message, or moved the cursor, since the rows were read.
         if search.has_unknown_id()
-            && !(core.is_cursor_confirmed(key, group, partition) && core.is_confirmed(key, partition))
+            && !(core.confirm_cursor(key, group, partition) && core.confirm_partition(key, partition))
         {
             known.named = None;
             return Ok(None);
@@ -216,8 +216,8 @@ fn claim_idle(
         return Some((ClaimStatus::Busy, name));
     }
     let cursor = core.cursor_of(key, tenant, &claim.group, id).transpose()?.ok();
-    let is_cursor_confirmed = core.is_cursor_confirmed(key, group, partition);
-    if !(core.is_confirmed(key, partition) && is_cursor_confirmed) {
+    let is_cursor_confirmed = core.confirm_cursor(key, group, partition);
+    if !(core.confirm_partition(key, partition) && is_cursor_confirmed) {
         return None;
     }
     let row = &core.cache[partition];
