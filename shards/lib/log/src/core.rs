@@ -13,38 +13,18 @@ use queen_model::{
 
 use crate::{
     Counters, LogConfig,
-    appends::{produce::ProduceQueues, push_order::PushOrder},
-    groups::{group::Group, members::KafkaMembers},
+    appends::{ProduceQueues, PushOrder},
+    groups::{Group, KafkaMembers},
     meter::HashMap,
-    ops::{
-        clock::StoreClock,
-        deadlines::Deadlines,
-        feature::{Event, Feature},
-        jobs::{Job, Jobs},
-        kind::Kind,
-        operations::{OpKey, Operations},
-        waitlists::Waitlists,
-    },
-    peers::{log_ends::DeferredEnds, refresh::Refresh, starts::RecentStarts},
-    picker::decoded::DecodedSpans,
-    pops::{
-        ack_retries::LateAcks, herd::Herd, leases::Leases, listings::Listings, moving::MovingCursors, renewal::Renewals,
-    },
-    reads::{answer_room::AnswerRoom, read_ahead::ReadAhead},
+    ops::{Deadlines, Event, Feature, Job, Jobs, Kind, OpKey, Operations, StoreClock, Waitlists},
+    peers::{DeferredEnds, RecentStarts, Refresh},
+    picker::DecodedSpans,
+    pops::{Herd, LateAcks, Leases, Listings, MovingCursors, Renewals},
+    reads::{AnswerRoom, ReadAhead},
     reports::Reports,
-    rows::{
-        cache::Cache,
-        doomed::Doomed,
-        losses::Losses,
-        room::RowMemory,
-        table::{GroupSlot, Table},
-    },
+    rows::{Cache, Doomed, GroupSlot, Losses, RowMemory, Table},
     topics::Topics,
-    writes::{
-        commits::Commits,
-        pacing::{Class, Pacing, clients_rows},
-        turns::Turns,
-    },
+    writes::{Class, Commits, Pacing, Turns, clients_rows},
 };
 
 /// The parts of the core. Their own fields are private.

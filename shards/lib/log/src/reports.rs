@@ -12,16 +12,16 @@ use queen_model::{
 };
 
 use crate::{
-    appends::routing::{HiddenPush, HiddenPushes},
+    appends::{HiddenPush, HiddenPushes},
     changed_queues::ChangedQueues,
     core::Core,
     meter::HashMap,
-    ops::feature::Feature,
-    peers::hints::{News, PartitionName},
+    ops::Feature,
+    peers::{News, PartitionName},
     queue_meters::QueueMeters,
-    reads::damage::{DamageReports, DamagedSegment},
+    reads::{DamageReports, DamagedSegment},
     replays::Replays,
-    rows::table::{CursorKey, PartitionSlot},
+    rows::{CursorKey, PartitionSlot},
 };
 
 /// The reports that the caller has not taken yet, and the delivery times.

@@ -15,12 +15,8 @@ use queen_model::{
 use crate::{
     core::Core,
     meter::tick,
-    ops::{
-        feature::Feature,
-        kind::AckOp,
-        operations::{OpKey, StepResult},
-    },
-    rows::{resolve::Resolution, table::QueueSlot},
+    ops::{AckOp, Feature, OpKey, StepResult},
+    rows::{QueueSlot, Resolution},
 };
 
 /// The queues that pushes may not create.

@@ -3,24 +3,13 @@
 
 use super::Log;
 use crate::{
-    appends::{
-        produce::{BatchState, ProduceOp},
-        senders::Sender,
-    },
+    appends::{BatchState, ProduceOp, Sender},
     features::{
-        Core,
-        op::{FeatureJob, FeatureOp},
+        Core, FeatureJob, FeatureOp,
         transactions::{bundles::Member, transaction::Stage},
     },
-    ops::{
-        jobs::Job,
-        kind::{AckState, Kind, PartState},
-        operations::{Op, OpKey, Wait},
-    },
-    writes::{
-        batch::{CursorPlan, WritePurpose},
-        commits::Writes,
-    },
+    ops::{AckState, Job, Kind, Op, OpKey, PartState, Wait},
+    writes::{CursorPlan, WritePurpose, Writes},
 };
 
 impl<T: Copy> Log<T> {

@@ -7,8 +7,7 @@ use queen_model::{groups::SplitRetries, kafka::transactions::OpenTransactions, t
 
 use super::Log;
 use crate::{
-    Counters, groups::group::CursorState, pops::leases::Leases, queue_meters::QueueMeters, replays::Replays,
-    reports::Reports,
+    Counters, groups::CursorState, pops::Leases, queue_meters::QueueMeters, replays::Replays, reports::Reports,
 };
 
 /// Current memory use and load.

@@ -17,11 +17,8 @@ use queen_model::{
 use crate::{
     LogConfig,
     features::{Core, Features},
-    ops::{
-        jobs::Job,
-        operations::{OpKey, StepResult},
-    },
-    writes::pacing::Class,
+    ops::{Job, OpKey, StepResult},
+    writes::Class,
 };
 
 /// The log of one node. `T` is the token that identifies whom to answer.

@@ -7,8 +7,8 @@ use queen_model::kafka::epochs::Restart;
 
 use super::Log;
 use crate::{
-    peers::hints::{PartitionName, PeerHint},
-    writes::direct::Route,
+    peers::{PartitionName, PeerHint},
+    writes::Route,
 };
 
 /// A frame that names more partitions than this starts a refresh, instead of a read for each.

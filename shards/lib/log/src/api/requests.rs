@@ -13,16 +13,13 @@ use queen_model::{
 
 use super::Log;
 use crate::{
-    appends::produce::ProduceOp,
+    appends::ProduceOp,
     features::{
-        admin::groups::ChangeOp, kafka_transactions::Task, op::FeatureOp, share::ShareOp,
+        FeatureOp, admin::groups::ChangeOp, kafka_transactions::Task, share::ShareOp,
         transactions::transaction::TransactionOp,
     },
-    ops::{
-        kind::{AckOp, FetchOp, Kind, PushOp, RequeueCause, RequeueOp},
-        operations::{OpKey, StepResult},
-    },
-    pops::progress::{PopOp, Progress},
+    ops::{AckOp, FetchOp, Kind, OpKey, PushOp, RequeueCause, RequeueOp, StepResult},
+    pops::{PopOp, Progress},
     rights::required_queues,
     topics::{CreateTopicOp, TopicOp},
 };

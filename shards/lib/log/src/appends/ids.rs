@@ -15,8 +15,8 @@ use queen_model::{
 use crate::{
     core::Core,
     meter::{HashMap, HashSet},
-    ops::{feature::Feature, operations::OpKey},
-    rows::{resolve::newest_below, table::PartitionSlot},
+    ops::{Feature, OpKey},
+    rows::{PartitionSlot, newest_below},
 };
 
 /// How much more the clocks may differ than has been observed.

@@ -8,12 +8,9 @@ use queen_model::{kafka::transactions::Visibility, record::Records, store::JobId
 
 use crate::{
     core::Core,
-    ops::{
-        feature::Feature,
-        operations::{OpKey, Wait},
-    },
-    rows::table::PartitionSlot,
-    writes::direct::Route,
+    ops::{Feature, OpKey, Wait},
+    rows::PartitionSlot,
+    writes::Route,
 };
 
 /// The appends of a partition that are being built or in commit.

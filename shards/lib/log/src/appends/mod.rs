@@ -12,3 +12,17 @@ pub(crate) mod pushed_batches;
 pub(crate) mod routing;
 pub(crate) mod segment_transactions;
 pub(crate) mod senders;
+pub(crate) use self::{
+    body::AppendBody,
+    dedup::{ID_BYTES, Index},
+    ids::{Lookup, Originals, Probe},
+    inflight::{InflightAppend, InflightAppends},
+    produce::{BatchState, ProduceOp, ProduceQueues},
+    producer_state::ProducerState,
+    push::PartCheck,
+    push_order::PushOrder,
+    pushed_batches::Verdicts,
+    routing::{HiddenPush, HiddenPushes},
+    segment_transactions::SegmentTransactions,
+    senders::{Markers, Sender},
+};

@@ -21,21 +21,12 @@ use queen_model::{
     store::Load,
 };
 
-use super::{
-    producer_state::ProducerState,
-    senders::{Admissions, Sender},
-};
+use super::{ProducerState, Sender, senders::Admissions};
 use crate::{
     core::Core,
-    ops::{
-        feature::{Event, Feature},
-        operations::{OpKey, StepResult},
-    },
-    rows::{catch_up::ReadFor, resolve::Resolution, table::PartitionSlot},
-    writes::{
-        batch::{MessagePlan, PartPlan},
-        direct::Route,
-    },
+    ops::{Event, Feature, OpKey, StepResult},
+    rows::{PartitionSlot, ReadFor, Resolution},
+    writes::{MessagePlan, PartPlan, Route},
 };
 
 /// The state of a produce request.

@@ -11,27 +11,16 @@ use queen_model::{
 };
 
 use super::{
-    body::AppendBody,
-    ids::{CLOCK_SKEW_US, Lookup, Originals, time_of_id},
-    inflight::InflightAppend,
-    pushed_batches::Verdicts,
-    segment_transactions::SegmentTransactions,
+    AppendBody, InflightAppend, Lookup, Originals, SegmentTransactions, Verdicts,
+    ids::{CLOCK_SKEW_US, time_of_id},
 };
 use crate::{
     core::Core,
     meter::{HashMap, HashSet, tick},
-    ops::{
-        feature::Feature,
-        kind::{PartState, PushOp},
-        operations::{OpKey, StepResult, Wait},
-    },
+    ops::{Feature, OpKey, PartState, PushOp, StepResult, Wait},
     rights::required_queues,
-    rows::{cache::Partition, resolve::Resolution, table::PartitionSlot},
-    writes::{
-        batch::{AppendPlan, MessagePlan, PartPlan},
-        direct::Route,
-        pacing::Class,
-    },
+    rows::{Partition, PartitionSlot, Resolution},
+    writes::{AppendPlan, Class, MessagePlan, PartPlan, Route},
 };
 
 /// The result of checking one part of a push.

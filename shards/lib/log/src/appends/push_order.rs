@@ -9,8 +9,8 @@ use queen_coop as coop;
 use queen_model::request::PushRequest;
 
 use crate::{
-    ops::operations::{OpKey, Operations},
-    writes::pacing::Class,
+    ops::{OpKey, Operations},
+    writes::Class,
 };
 
 /// The parts of wide pushes that are not planned yet, and of the pushes behind them: by the hash of their partition's names,

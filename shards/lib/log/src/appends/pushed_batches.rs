@@ -19,13 +19,9 @@ use super::produce::{BatchDecision, Role, judge};
 use crate::{
     core::Core,
     meter::HashMap,
-    ops::{
-        feature::Feature,
-        kind::{PartState, PushOp},
-        operations::{OpKey, Wait},
-    },
-    rows::table::PartitionSlot,
-    writes::batch::{MessagePlan, PartPlan},
+    ops::{Feature, OpKey, PartState, PushOp, Wait},
+    rows::PartitionSlot,
+    writes::{MessagePlan, PartPlan},
 };
 
 /// For each record that has the transaction id of a stored message, the offset and the timestamp of that.

@@ -14,11 +14,8 @@ use queen_model::{
 use crate::{
     core::Core,
     meter::HashSet,
-    ops::{feature::Feature, operations::OpKey},
-    rows::{
-        resolve::Resolution,
-        table::{PartitionSlot, QueueSlot},
-    },
+    ops::{Feature, OpKey},
+    rows::{PartitionSlot, QueueSlot, Resolution},
 };
 
 /// A queue is reported once within this time, and at most [`QUEUES_MAX`] are.

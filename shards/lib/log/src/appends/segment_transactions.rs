@@ -13,9 +13,9 @@ use queen_model::{
 
 use crate::{
     core::Core,
-    ops::feature::Feature,
-    rows::table::PartitionSlot,
-    writes::{batch::AppendPlan, direct::Route},
+    ops::Feature,
+    rows::PartitionSlot,
+    writes::{AppendPlan, Route},
 };
 
 /// The transactions in a segment.

@@ -14,11 +14,7 @@ use queen_model::{
 
 use crate::{
     core::Core,
-    ops::{
-        feature::Feature,
-        jobs::Job,
-        operations::{OpKey, Wait},
-    },
+    ops::{Feature, Job, OpKey, Wait},
 };
 
 /// Who the batches of an operation are from.

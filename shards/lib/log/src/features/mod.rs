@@ -10,6 +10,8 @@ pub(crate) mod retention;
 pub(crate) mod share;
 pub(crate) mod timers;
 pub(crate) mod transactions;
+pub(crate) use self::op::{FeatureJob, FeatureOp};
+
 use queen_model::{
     request::Answer,
     store::{AdminOutcome, Done, Load, Loaded, StoreFailure, Work},
@@ -19,7 +21,7 @@ use self::{
     admin::answer_with_row,
     bounds::counts::Bounds,
     kafka_transactions::KafkaTransactions,
-    op::{FeatureJob, FeatureOp, start_admin},
+    op::start_admin,
     retention::{Retention, starts::step_delete_records},
     share::{Shares, share_start_found},
     timers::Timers,
@@ -27,11 +29,7 @@ use self::{
 };
 use crate::{
     LogConfig,
-    ops::{
-        feature::Event,
-        kind::Kind,
-        operations::{OpKey, StepResult},
-    },
+    ops::{Event, Kind, OpKey, StepResult},
 };
 
 pub(crate) type Core = crate::core::Core<FeatureOp>;

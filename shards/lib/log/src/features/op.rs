@@ -22,10 +22,7 @@ use super::{
     share::ShareOp,
     transactions::{bundles::BundlePlan, transaction::TransactionOp},
 };
-use crate::ops::{
-    feature::{CursorUse, Feature},
-    operations::{OpKey, StepResult},
-};
+use crate::ops::{CursorUse, Feature, OpKey, StepResult};
 
 /// The kind of a feature's operation, with its state.
 #[derive(Debug)]

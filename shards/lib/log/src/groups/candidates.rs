@@ -1,10 +1,10 @@
 //! Keeps the [candidates](super::group) of groups up to date, and wakes those who wait for their messages.
 
-use super::group::Availability;
+use super::Availability;
 use crate::{
     core::Core,
-    ops::{feature::Feature, waitlists::Awaited},
-    rows::table::{GroupSlot, PartitionSlot, QueueSlot},
+    ops::{Awaited, Feature},
+    rows::{GroupSlot, PartitionSlot, QueueSlot},
 };
 
 /// How long a group leaves a damaged segment alone.

@@ -9,16 +9,12 @@ use std::mem;
 
 use queen_model::groups::ChangedGroup;
 
-use super::group::CursorState;
+use super::CursorState;
 use crate::{
     core::Core,
     meter::tick,
-    ops::{
-        feature::{Event, Feature},
-        kind::Kind,
-        operations::Wait,
-    },
-    rows::table::GroupSlot,
+    ops::{Event, Feature, Kind, Wait},
+    rows::GroupSlot,
 };
 
 impl<F: Feature> Core<F> {

@@ -21,11 +21,7 @@ use super::members::{REFRESH_US, STALE_US};
 use crate::{
     core::Core,
     meter::HashMap,
-    ops::{
-        feature::Feature,
-        jobs::Job,
-        operations::{OpKey, StepResult, Wait},
-    },
+    ops::{Feature, Job, OpKey, StepResult, Wait},
 };
 
 /// What facades have done with the groups that pops and seeks have named.

@@ -16,18 +16,13 @@ use queen_model::{
     store::JobId,
 };
 
-use super::{scan::Scan, timed::Timed};
+use super::{Scan, timed::Timed};
 use crate::{
     meter::HashMap,
-    ops::operations::OpKey,
-    picker::run::Position,
-    pops::shared::cached::CachedSpans,
-    rows::{
-        cache::{Partition, Queue},
-        room::EvictionState,
-        shrink,
-        table::{PartitionSlot, QueueSlot},
-    },
+    ops::OpKey,
+    picker::Position,
+    pops::CachedSpans,
+    rows::{EvictionState, Partition, PartitionSlot, Queue, QueueSlot, shrink},
 };
 
 /// A window buffer releases its messages early when it has this many.

@@ -17,10 +17,7 @@ use super::facades::Facades;
 use crate::{
     core::Core,
     meter::HashMap,
-    ops::{
-        feature::Feature,
-        operations::{OpKey, StepResult},
-    },
+    ops::{Feature, OpKey, StepResult},
 };
 
 /// The age at which the store is asked again, and at which operations wait for its answer.

@@ -11,3 +11,9 @@ pub(crate) mod timed;
 mod times;
 pub(crate) mod unread;
 mod waiting;
+pub(crate) use self::{
+    group::{Availability, CursorState, Group},
+    members::KafkaMembers,
+    scan::{PAGE_ROWS, Scan},
+    unread::Unread,
+};

@@ -11,8 +11,8 @@ use queen_model::{
 
 use crate::{
     core::Core,
-    ops::{feature::Feature, jobs::Job},
-    rows::table::GroupSlot,
+    ops::{Feature, Job},
+    rows::GroupSlot,
 };
 
 impl<F: Feature> Core<F> {

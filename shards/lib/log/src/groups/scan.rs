@@ -10,16 +10,12 @@ use queen_model::{
     store::{Load, Work},
 };
 
-use super::{group::CursorState, unread::Unread};
+use super::{CursorState, Unread};
 use crate::{
     core::Core,
-    ops::{
-        feature::Feature,
-        jobs::Job,
-        operations::{OpKey, Wait},
-    },
-    pops::progress::PopOp,
-    rows::table::{GroupSlot, PartitionSlot, QueueSlot},
+    ops::{Feature, Job, OpKey, Wait},
+    pops::PopOp,
+    rows::{GroupSlot, PartitionSlot, QueueSlot},
 };
 
 /// Maximum number of rows per page. Processing one takes about a millisecond.

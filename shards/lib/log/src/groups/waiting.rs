@@ -2,13 +2,10 @@
 
 use std::collections::VecDeque;
 
-use super::group::Group;
+use super::Group;
 use crate::{
-    ops::{
-        kind::Kind,
-        operations::{OpKey, Operations},
-    },
-    rows::table::PartitionSlot,
+    ops::{Kind, OpKey, Operations},
+    rows::PartitionSlot,
 };
 
 impl Group {

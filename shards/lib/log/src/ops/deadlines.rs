@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::operations::OpKey;
-use crate::{groups::group::Group, rows::table::GroupSlot};
+use super::OpKey;
+use crate::{groups::Group, rows::GroupSlot};
 
 /// The times at which the log has to act. Those of operations are on the monotonic clock.
 #[derive(Debug, Default)]

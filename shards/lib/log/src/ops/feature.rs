@@ -8,8 +8,8 @@ use queen_model::{
     store::{ChangedPartition, Load, Loaded, StoreFailure},
 };
 
-use super::operations::OpKey;
-use crate::rows::cache::Partition;
+use super::OpKey;
+use crate::rows::Partition;
 
 /// The state of an operation that is not the core's own.
 pub(crate) trait Feature: std::fmt::Debug {

@@ -11,12 +11,12 @@ use queen_model::{
     store::{Admin, Create, JobId, Load, Work},
 };
 
-use super::operations::{OpKey, Wait};
+use super::{OpKey, Wait};
 use crate::{
     meter::{HashMap, HashSet},
-    reads::bucket_outage::BucketOutage,
+    reads::BucketOutage,
     rows::shrink,
-    writes::{batch::Plan, pacing::Class},
+    writes::{Class, Plan},
 };
 
 /// Maximum number of rows that one piece of work creates.

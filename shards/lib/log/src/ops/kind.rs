@@ -11,15 +11,10 @@ use queen_model::{
     store::CursorName,
 };
 
-use super::{
-    feature::{CursorUse, Feature},
-    waitlists::Awaited,
-};
+use super::{Awaited, CursorUse, Feature};
 use crate::{
-    appends::{produce::ProduceOp, pushed_batches::Verdicts},
-    pops::{
-        ack_retries::Retries, ack_search::AckSearch, progress::PopOp, renewal::RenewOp, shared::extend::SpanExtension,
-    },
+    appends::{ProduceOp, Verdicts},
+    pops::{AckSearch, PopOp, RenewOp, Retries, SpanExtension},
     topics::{CreateTopicOp, TopicOp},
 };
 

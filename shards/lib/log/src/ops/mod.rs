@@ -7,3 +7,12 @@ pub(crate) mod jobs;
 pub(crate) mod kind;
 pub(crate) mod operations;
 pub(crate) mod waitlists;
+pub(crate) use self::{
+    clock::StoreClock,
+    deadlines::Deadlines,
+    feature::{CursorUse, Event, Feature},
+    jobs::{Job, Jobs},
+    kind::{AckGroup, AckOp, AckState, FetchOp, Kind, PartState, PushOp, RequeueCause, RequeueOp},
+    operations::{Lock, Op, OpKey, Operations, StepResult, Wait},
+    waitlists::{Awaited, Waitlists},
+};

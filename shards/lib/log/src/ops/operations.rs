@@ -17,14 +17,14 @@ use queen_model::{
     transaction::Receipt,
 };
 
-use super::kind::Kind;
+use super::Kind;
 use crate::{
-    appends::ids::{Originals, Probe},
+    appends::{Originals, Probe},
     meter::{HashMap, HashSet},
-    pops::progress::{PopOp, Progress},
-    reads::paced_loads::PacedLoads,
-    rows::table::{GroupSlot, PartitionSlot, Table},
-    writes::{pacing::Class, turns::Row},
+    pops::{PopOp, Progress},
+    reads::PacedLoads,
+    rows::{GroupSlot, PartitionSlot, Table},
+    writes::{Class, Row},
 };
 
 /// Identifies an operation. The slot is reused, the serial number is not.

@@ -2,14 +2,11 @@
 
 use std::mem;
 
-use super::operations::{OpKey, Operations};
+use super::{OpKey, Operations};
 use crate::{
     meter::HashMap,
-    pops::{discovery::Turns, first_pops::StoredFirstPops},
-    rows::{
-        shrink,
-        table::{PartitionSlot, QueueSlot},
-    },
+    pops::{StoredFirstPops, Turns},
+    rows::{PartitionSlot, QueueSlot, shrink},
 };
 
 /// How long after a failure of the store a waiting pop is retried, even if nothing reported that the store is back: it

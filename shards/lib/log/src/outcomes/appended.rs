@@ -12,16 +12,12 @@ use queen_model::{
 };
 
 use crate::{
-    appends::produce::BatchState,
+    appends::BatchState,
     core::Core,
     meter::tick,
-    ops::{
-        feature::{Event, Feature},
-        kind::{Kind, PartState},
-        operations::{OpKey, Wait},
-    },
-    rows::{cache::Arrival, catch_up::ReadFor, table::PartitionSlot},
-    writes::batch::{AppendPlan, MessagePlan, PartPlan},
+    ops::{Event, Feature, Kind, OpKey, PartState, Wait},
+    rows::{Arrival, PartitionSlot, ReadFor},
+    writes::{AppendPlan, MessagePlan, PartPlan},
 };
 
 impl<F: Feature> Core<F> {

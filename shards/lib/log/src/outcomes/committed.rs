@@ -10,19 +10,12 @@ use queen_model::{
 
 use crate::{
     core::Core,
-    groups::group::CursorState,
-    ops::{
-        feature::{Event, Feature},
-        kind::{AckState, Kind},
-        operations::{Op, OpKey, Wait},
-    },
-    picker::run::Position,
-    pops::progress::Progress,
-    rows::table::{GroupSlot, PartitionSlot},
-    writes::{
-        batch::{CursorPlan, Plan, PopPlan, RunPlan, WritePurpose},
-        direct::Route,
-    },
+    groups::CursorState,
+    ops::{AckState, Event, Feature, Kind, Op, OpKey, Wait},
+    picker::Position,
+    pops::Progress,
+    rows::{GroupSlot, PartitionSlot},
+    writes::{CursorPlan, Plan, PopPlan, Route, RunPlan, WritePurpose},
 };
 
 impl<F: Feature> Core<F> {

@@ -12,8 +12,8 @@ use queen_model::{
 
 use crate::{
     core::Core,
-    ops::{feature::Feature, kind::Kind, operations::OpKey},
-    pops::progress::FirstRead,
+    ops::{Feature, Kind, OpKey},
+    pops::FirstRead,
 };
 
 /// How long after the end of its wait a pop may still be read. The published clients give it 5 seconds.

@@ -10,13 +10,8 @@ use queen_model::{
 
 use crate::{
     core::Core,
-    ops::{
-        feature::{CursorUse, Event, Feature},
-        jobs::Job,
-        kind::Kind,
-        operations::{OpKey, Wait},
-    },
-    pops::progress::FirstRead,
+    ops::{CursorUse, Event, Feature, Job, Kind, OpKey, Wait},
+    pops::FirstRead,
 };
 
 impl<F: Feature> Core<F> {

@@ -5,11 +5,7 @@ use queen_coop as coop;
 use crate::{
     core::Core,
     meter::tick,
-    ops::{
-        feature::{Event, Feature},
-        kind::Kind,
-        operations::OpKey,
-    },
+    ops::{Event, Feature, Kind, OpKey},
 };
 
 const EVENTS_KEPT: usize = 32;

@@ -13,20 +13,12 @@ use queen_model::{
 
 use crate::{
     News,
-    appends::{produce::ProduceOp, senders::Sender},
+    appends::{ProduceOp, Sender},
     core::Core,
-    groups::group::CursorState,
-    ops::{
-        feature::{Event, Feature},
-        kind::Kind,
-        operations::{OpKey, Wait},
-        waitlists::Awaited,
-    },
-    reads::read_ahead::segment_at,
-    rows::{
-        resolve::newest_below,
-        table::{GroupSlot, PartitionSlot, QueueSlot},
-    },
+    groups::CursorState,
+    ops::{Awaited, Event, Feature, Kind, OpKey, Wait},
+    reads::segment_at,
+    rows::{GroupSlot, PartitionSlot, QueueSlot, newest_below},
 };
 
 impl<F: Feature> Core<F> {

@@ -9,12 +9,9 @@ use queen_model::{
 
 use crate::{
     core::Core,
-    groups::{group::CursorState, scan::PAGE_ROWS},
-    ops::{
-        feature::Feature,
-        operations::{OpKey, Wait},
-    },
-    rows::table::GroupSlot,
+    groups::{CursorState, PAGE_ROWS},
+    ops::{Feature, OpKey, Wait},
+    rows::GroupSlot,
 };
 
 const NO_ROOM: &str = "the partitions of the topics in use do not fit into memory; raise QUEEN_LOG_CACHE_BYTES";

@@ -15,12 +15,9 @@ use queen_model::{
 use crate::{
     appends::dedup,
     core::Core,
-    ops::{feature::Feature, operations::Wait},
-    reads::{
-        damage::DamagedSegment,
-        read_ahead::{Chunk, limit_for},
-    },
-    rows::table::PartitionSlot,
+    ops::{Feature, Wait},
+    reads::{Chunk, DamagedSegment, limit_for},
+    rows::PartitionSlot,
 };
 
 /// A segment, and the hashes of its messages' ids.

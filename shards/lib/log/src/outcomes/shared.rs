@@ -5,14 +5,10 @@ use queen_model::{spans::Hold, store::StoreFailure};
 use crate::{
     core::Core,
     meter::HashSet,
-    ops::{
-        feature::{CursorUse, Event, Feature},
-        operations::{OpKey, Wait},
-        waitlists::Awaited,
-    },
-    pops::shared::write::{Joiner, SharedWrite},
-    rows::table::CursorKey,
-    writes::batch::CursorPlan,
+    ops::{Awaited, CursorUse, Event, Feature, OpKey, Wait},
+    pops::{Joiner, SharedWrite},
+    rows::CursorKey,
+    writes::CursorPlan,
 };
 
 /// A cursor's writes begin a millisecond apart for this many bytes of its spans, because a database logs them whole.

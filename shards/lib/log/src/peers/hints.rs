@@ -8,11 +8,8 @@ use queen_ids::TenantId;
 
 use crate::{
     core::Core,
-    ops::{feature::Feature, waitlists::Awaited},
-    rows::{
-        catch_up::ReadFor,
-        table::{PartitionSlot, QueueSlot},
-    },
+    ops::{Awaited, Feature},
+    rows::{PartitionSlot, QueueSlot, ReadFor},
 };
 
 /// One hint has the cursors of at most this many groups read. For more, it starts a refresh.

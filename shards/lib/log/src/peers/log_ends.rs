@@ -9,11 +9,8 @@ use queen_model::store::{ChangedPartition, Load};
 
 use crate::{
     core::Core,
-    ops::feature::{Event, Feature},
-    rows::{
-        resolve::newest_below,
-        table::{PartitionSlot, QueueSlot},
-    },
+    ops::{Event, Feature},
+    rows::{PartitionSlot, QueueSlot, newest_below},
 };
 
 /// The highest end that was reported for each partition during its appends.

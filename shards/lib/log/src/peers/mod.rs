@@ -4,3 +4,9 @@ pub(crate) mod hints;
 pub(crate) mod log_ends;
 pub(crate) mod refresh;
 pub(crate) mod starts;
+pub(crate) use self::{
+    hints::{News, PartitionName, PeerHint},
+    log_ends::DeferredEnds,
+    refresh::{CURSORS_MAX, Refresh},
+    starts::RecentStarts,
+};

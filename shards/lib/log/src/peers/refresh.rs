@@ -16,13 +16,9 @@ use queen_model::{
 
 use crate::{
     core::Core,
-    groups::unread::Unread,
-    ops::{
-        feature::{Event, Feature},
-        jobs::Job,
-        operations::OpKey,
-    },
-    rows::table::{GroupSlot, QueueSlot},
+    groups::Unread,
+    ops::{Event, Feature, Job, OpKey},
+    rows::{GroupSlot, QueueSlot},
 };
 
 /// Maximum number of cursors that one refresh reads again.

@@ -10,8 +10,8 @@ use queen_model::{
 
 use crate::{
     core::Core,
-    ops::{feature::Feature, jobs::Job},
-    rows::table::{PartitionSlot, QueueSlot},
+    ops::{Feature, Job},
+    rows::{PartitionSlot, QueueSlot},
 };
 
 /// The starts that became known while rows of partitions were being read. Those rows may have older ones, and nothing

@@ -9,7 +9,7 @@ use queen_model::{
     spans::{Hold, Span, Spans, UNFINISHED_MAX},
 };
 
-use super::{decoded::DecodedSpans, run::Position};
+use super::{DecodedSpans, Position};
 
 /// A cursor with its spans decoded. A clone is cheap until one of the two is changed.
 #[derive(Clone, Debug, Default)]

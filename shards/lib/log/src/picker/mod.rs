@@ -14,6 +14,12 @@ pub(crate) mod decoded;
 pub(crate) mod ledger;
 pub(crate) mod run;
 
+pub(crate) use self::{
+    decoded::DecodedSpans,
+    ledger::{Ledger, Settlement, spans_of_run},
+    run::{CursorUpdate, Position, Retried, apply_acks, severity},
+};
+
 use queen_model::{delay::Backoff, options::QueueOptions, request::AckStatus, row::Failures, spans::Span};
 
 /// When messages are given up.

@@ -18,30 +18,16 @@ use queen_model::{
     store::{KEEP_LEASE, LeaseWrite, Load},
 };
 
-use super::{
-    ack_retries::Retries,
-    ack_search::{AckSearch, AckTarget},
-    shared::{ack::SharedAcks, write::Joiner},
-};
+use super::{AckSearch, AckTarget, Joiner, Retries, SharedAcks};
 use crate::{
     core::Core,
-    groups::group::CursorState,
+    groups::CursorState,
     meter::{HashMap, tick},
-    ops::{
-        feature::Feature,
-        kind::{AckGroup, AckOp, AckState, RequeueCause, RequeueOp},
-        operations::{OpKey, StepResult, Wait},
-    },
-    picker::{
-        Limits,
-        run::{CursorUpdate, Position, apply_acks},
-    },
-    reads::read_ahead::segment_at,
-    rows::{
-        catch_up::ReadFor,
-        table::{CursorKey, GroupSlot, PartitionSlot},
-    },
-    writes::batch::WritePurpose,
+    ops::{AckGroup, AckOp, AckState, Feature, OpKey, RequeueCause, RequeueOp, StepResult, Wait},
+    picker::{CursorUpdate, Limits, Position, apply_acks},
+    reads::segment_at,
+    rows::{CursorKey, GroupSlot, PartitionSlot, ReadFor},
+    writes::WritePurpose,
 };
 
 /// The error of a dead letter whose acks have none.

@@ -11,11 +11,7 @@ use queen_model::{
 
 use crate::{
     core::Core,
-    ops::{
-        feature::Feature,
-        kind::{AckOp, Kind},
-        operations::OpKey,
-    },
+    ops::{AckOp, Feature, Kind, OpKey},
 };
 
 /// How long a client waits for retries, and the pause between them.

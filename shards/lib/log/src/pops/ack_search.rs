@@ -18,16 +18,13 @@ use queen_model::{
 };
 
 use crate::{
-    appends::ids::Lookup,
+    appends::Lookup,
     core::Core,
     meter::{HashMap, tick},
-    ops::{feature::Feature, operations::OpKey},
-    picker::{ledger::Ledger, run::Position},
-    reads::read_ahead::segments_from,
-    rows::{
-        cache::{CachedSegment, Partition},
-        table::PartitionSlot,
-    },
+    ops::{Feature, OpKey},
+    picker::{Ledger, Position},
+    reads::segments_from,
+    rows::{CachedSegment, Partition, PartitionSlot},
 };
 
 /// Acks find messages that are up to this old, even if the queue's deduplication window is shorter.

@@ -11,17 +11,14 @@ use queen_model::{
     store::LeaseWrite,
 };
 
-use super::{progress::Progress, renewal, shared::pick::Picks};
+use super::{Progress, renewal, shared::pick::Picks};
 use crate::{
     core::Core,
-    groups::group::CursorState,
-    ops::{feature::Feature, kind::Kind, operations::OpKey},
-    picker::run::Position,
-    rows::table::{GroupSlot, PartitionSlot},
-    writes::{
-        batch::{PopPlan, RunPlan, WritePurpose},
-        pacing::Class,
-    },
+    groups::CursorState,
+    ops::{Feature, Kind, OpKey},
+    picker::Position,
+    rows::{GroupSlot, PartitionSlot},
+    writes::{Class, PopPlan, RunPlan, WritePurpose},
 };
 
 /// Messages that a pop can claim in one partition.

@@ -9,17 +9,14 @@ use queen_model::{
     row::Failures,
 };
 
-use super::{ack::CursorRef, ack_search::AckTarget};
+use super::{AckTarget, CursorRef};
 use crate::{
     core::Core,
-    groups::group::CursorState,
-    ops::{feature::Feature, operations::OpKey},
-    picker::{
-        self,
-        run::{CursorUpdate, Retried},
-    },
-    reads::read_ahead::segment_at,
-    rows::table::{GroupSlot, PartitionSlot},
+    groups::CursorState,
+    ops::{Feature, OpKey},
+    picker::{self, CursorUpdate, Retried},
+    reads::segment_at,
+    rows::{GroupSlot, PartitionSlot},
 };
 
 /// A group looks this often whether compaction has removed a delayed message, and at one partition per step at most.

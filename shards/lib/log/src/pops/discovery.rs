@@ -20,18 +20,12 @@ use queen_model::{
     store::{JobId, Load},
 };
 
-use super::{
-    listings::Listing,
-    progress::{FirstRead, PopOp},
-};
+use super::{FirstRead, PopOp, listings::Listing};
 use crate::{
     core::Core,
     meter::HashMap,
-    ops::{
-        feature::Feature,
-        operations::{Op, OpKey, StepResult},
-    },
-    rows::table::{GroupSlot, QueueSlot},
+    ops::{Feature, Op, OpKey, StepResult},
+    rows::{GroupSlot, QueueSlot},
 };
 
 /// The pause of a waiting pop that has found nothing in several pages.

@@ -11,16 +11,11 @@ use queen_model::{
     store::{Admin, CursorName, Load, Work},
 };
 
-use super::shared::extend::SpanExtension;
+use super::SpanExtension;
 use crate::{
     core::Core,
-    groups::group::CursorState,
-    ops::{
-        feature::Feature,
-        jobs::Job,
-        kind::Kind,
-        operations::{OpKey, StepResult},
-    },
+    groups::CursorState,
+    ops::{Feature, Job, Kind, OpKey, StepResult},
 };
 
 impl<F: Feature> Core<F> {

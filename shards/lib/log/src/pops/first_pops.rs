@@ -11,15 +11,11 @@ use queen_model::{
     store::{Create, FirstPop},
 };
 
-use super::progress::PopOp;
+use super::PopOp;
 use crate::{
     core::Core,
     meter::HashMap,
-    ops::{
-        feature::Feature,
-        kind::Kind,
-        operations::{OpKey, Wait},
-    },
+    ops::{Feature, Kind, OpKey, Wait},
 };
 
 /// For how long a first pop counts as stored. Its group may be deleted at another broker.

@@ -4,11 +4,11 @@
 
 use std::collections::VecDeque;
 
-use super::progress::FirstRead;
+use super::FirstRead;
 use crate::{
     core::Core,
-    ops::{feature::Feature, kind::Kind, operations::OpKey},
-    writes::pacing::Class,
+    ops::{Feature, Kind, OpKey},
+    writes::Class,
 };
 
 /// The next step begins after this time, even if an operation of the last one still waits for the store.

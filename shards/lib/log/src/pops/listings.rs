@@ -11,7 +11,7 @@ use queen_model::{id::QueueId, row::QueueRow, store::JobId};
 use super::discovery::{Page, Selection};
 use crate::{
     meter::HashMap,
-    rows::table::{GroupSlot, QueueSlot},
+    rows::{GroupSlot, QueueSlot},
 };
 
 /// After this many new entries, all are forgotten. The size of listings follows that of the cached groups.

@@ -20,3 +20,22 @@ pub(crate) mod renewal;
 pub(crate) mod shared;
 mod targets;
 mod unclaim;
+pub(crate) use self::{
+    ack::{AckDecision, AckOrigin, AckWrite, CursorRef, kept},
+    ack_retries::{LateAcks, Retries},
+    ack_search::{AckSearch, AckTarget},
+    discovery::Turns,
+    first_pops::StoredFirstPops,
+    herd::Herd,
+    leases::Leases,
+    listings::Listings,
+    moving::MovingCursors,
+    progress::{FirstRead, PopOp, Progress},
+    renewal::{RenewOp, Renewals},
+    shared::{
+        ack::SharedAcks,
+        cached::CachedSpans,
+        extend::SpanExtension,
+        write::{Joiner, SharedWrite},
+    },
+};

@@ -7,11 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     core::Core,
-    ops::{
-        feature::Feature,
-        operations::{OpKey, Wait},
-    },
-    rows::table::{CursorKey, GroupSlot},
+    ops::{Feature, OpKey, Wait},
+    rows::{CursorKey, GroupSlot},
 };
 
 #[derive(Debug, Default)]

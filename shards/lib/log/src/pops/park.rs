@@ -4,17 +4,11 @@ use std::mem;
 
 use queen_model::request::{Answer, Scope};
 
-use super::{
-    discovery::Discovery,
-    progress::{FirstRead, PopOp},
-};
+use super::{FirstRead, PopOp, discovery::Discovery};
 use crate::{
     core::Core,
-    ops::{
-        feature::Feature,
-        operations::{OpKey, StepResult},
-    },
-    rows::table::{CursorKey, GroupSlot},
+    ops::{Feature, OpKey, StepResult},
+    rows::{CursorKey, GroupSlot},
 };
 
 impl<F: Feature> Core<F> {

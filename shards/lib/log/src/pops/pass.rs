@@ -8,16 +8,13 @@ use queen_model::{
     segment::Segment,
 };
 
-use super::ack::CursorRef;
+use super::CursorRef;
 use crate::{
     core::Core,
-    ops::{
-        feature::Feature,
-        operations::{OpKey, Wait},
-    },
-    picker::run::Position,
-    rows::table::{CursorKey, GroupSlot, PartitionSlot},
-    writes::batch::WritePurpose,
+    ops::{Feature, OpKey, Wait},
+    picker::Position,
+    rows::{CursorKey, GroupSlot, PartitionSlot},
+    writes::WritePurpose,
 };
 
 impl<F: Feature> Core<F> {

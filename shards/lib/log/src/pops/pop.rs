@@ -14,25 +14,18 @@ use queen_model::{
 };
 
 use super::{
-    ack::CursorRef,
+    CursorRef, PopOp, Progress,
     claim::{Claim, ClaimOptions},
     delays::DelayCheck,
-    progress::{PopOp, Progress},
     targets::Targets,
 };
 use crate::{
     core::Core,
-    groups::group::{Availability, CursorState},
-    ops::{
-        feature::Feature,
-        operations::{OpKey, StepResult},
-    },
+    groups::{Availability, CursorState},
+    ops::{Feature, OpKey, StepResult},
     picker::{Limits, Verdict},
-    reads::slices::{Obstacle, ReadRange, Taken},
-    rows::{
-        catch_up::ReadFor,
-        table::{CursorKey, GroupSlot, PartitionSlot},
-    },
+    reads::{Obstacle, ReadRange, Taken},
+    rows::{CursorKey, GroupSlot, PartitionSlot, ReadFor},
 };
 
 /// The result of checking a candidate.

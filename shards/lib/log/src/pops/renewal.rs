@@ -15,17 +15,13 @@ use queen_model::{
     store::{CursorName, LeaseWrite, Load},
 };
 
-use super::ack::{AckWrite, CursorRef, kept};
+use super::{AckWrite, CursorRef, kept};
 use crate::{
     core::Core,
     meter::tick,
-    ops::{
-        feature::Feature,
-        kind::Kind,
-        operations::{OpKey, StepResult, Wait},
-    },
-    picker::run::Position,
-    writes::batch::WritePurpose,
+    ops::{Feature, Kind, OpKey, StepResult, Wait},
+    picker::Position,
+    writes::WritePurpose,
 };
 
 /// These bytes of an id, which are random otherwise, mark a lease that renews. The next has its number of partitions.

@@ -10,23 +10,16 @@ use queen_model::{
 };
 
 use super::{
+    PopOp,
     first_pops::{Earlier, TRUSTED_US, TRUSTED_WITHOUT_QUEUE_US},
-    progress::PopOp,
 };
 use crate::{
     core::Core,
-    groups::{group::CursorState, scan::Scan},
-    ops::{
-        feature::Feature,
-        operations::{OpKey, Wait},
-    },
-    picker::run::Position,
-    rows::{
-        catch_up::ReadFor,
-        resolve::Resolution,
-        table::{GroupSlot, PartitionSlot, QueueSlot},
-    },
-    writes::batch::WritePurpose,
+    groups::{CursorState, Scan},
+    ops::{Feature, OpKey, Wait},
+    picker::Position,
+    rows::{GroupSlot, PartitionSlot, QueueSlot, ReadFor, Resolution},
+    writes::WritePurpose,
 };
 
 /// Where a pop takes messages from.

@@ -6,13 +6,13 @@
 
 use queen_model::spans::Span;
 
-use super::shared::write::Joiner;
+use super::Joiner;
 use crate::{
     core::Core,
-    groups::group::CursorState,
-    ops::{feature::Feature, operations::OpKey},
-    picker::run::Position,
-    writes::batch::{PopPlan, RunPlan, WritePurpose},
+    groups::CursorState,
+    ops::{Feature, OpKey},
+    picker::Position,
+    writes::{PopPlan, RunPlan, WritePurpose},
 };
 
 impl<F: Feature> Core<F> {

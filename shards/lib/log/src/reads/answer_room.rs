@@ -8,11 +8,7 @@ use queen_model::request::{Answer, Failure, SMALL_ANSWER_BYTES};
 use crate::{
     core::Core,
     meter::HashMap,
-    ops::{
-        feature::Feature,
-        kind::Kind,
-        operations::{OpKey, Operations, StepResult},
-    },
+    ops::{Feature, Kind, OpKey, Operations, StepResult},
 };
 
 /// The pause before an operation looks for room again, and for how long it does.

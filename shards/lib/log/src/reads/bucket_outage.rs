@@ -11,10 +11,7 @@ use queen_model::{
 use crate::{
     core::Core,
     meter::HashMap,
-    ops::{
-        feature::Feature,
-        operations::{OpKey, StepResult},
-    },
+    ops::{Feature, OpKey, StepResult},
 };
 
 /// A load that has failed is not made again for this long.

@@ -22,14 +22,11 @@ use queen_model::{
     segment::{Format, Segment},
 };
 
-use super::{read_ahead::segments_from, slices::LOAD_BYTES};
+use super::{LOAD_BYTES, segments_from};
 use crate::{
     core::Core,
-    ops::{
-        feature::Feature,
-        operations::{OpKey, StepResult},
-    },
-    rows::{catch_up::ReadFor, resolve::Resolution, table::PartitionSlot},
+    ops::{Feature, OpKey, StepResult},
+    rows::{PartitionSlot, ReadFor, Resolution},
 };
 
 /// One request has at most this many partitions read or converted at a time.

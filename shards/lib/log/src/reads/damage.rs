@@ -13,13 +13,10 @@ use queen_model::{
 
 use crate::{
     core::Core,
-    groups::group::CursorState,
+    groups::CursorState,
     meter::HashMap,
-    ops::feature::Feature,
-    rows::{
-        cache::Cache,
-        table::{GroupSlot, PartitionSlot},
-    },
+    ops::Feature,
+    rows::{Cache, GroupSlot, PartitionSlot},
 };
 
 /// How long until a segment that readers still ask for is reported again.

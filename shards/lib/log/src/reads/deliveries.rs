@@ -8,11 +8,8 @@ use queen_model::{kafka::request::ConsumerState, options::SLA, request::Slice, s
 
 use crate::{
     core::Core,
-    ops::feature::Feature,
-    rows::{
-        cache::Arrival,
-        table::{GroupSlot, PartitionSlot},
-    },
+    ops::Feature,
+    rows::{Arrival, GroupSlot, PartitionSlot},
 };
 
 impl<F: Feature> Core<F> {

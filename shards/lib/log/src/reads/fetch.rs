@@ -4,16 +4,11 @@ use std::{mem, sync::Arc};
 
 use queen_model::request::{Answer, FetchError, Fetched};
 
-use super::slices::{Obstacle, ReadRange, Taken};
+use super::{Obstacle, ReadRange, Taken};
 use crate::{
     core::Core,
-    ops::{
-        feature::Feature,
-        kind::FetchOp,
-        operations::{OpKey, StepResult},
-        waitlists::Awaited,
-    },
-    rows::{cache::Partition, catch_up::ReadFor, resolve::Resolution},
+    ops::{Awaited, Feature, FetchOp, OpKey, StepResult},
+    rows::{Partition, ReadFor, Resolution},
 };
 
 impl<F: Feature> Core<F> {

@@ -10,3 +10,11 @@ mod misses;
 pub(crate) mod paced_loads;
 pub(crate) mod read_ahead;
 pub(crate) mod slices;
+pub(crate) use self::{
+    answer_room::AnswerRoom,
+    bucket_outage::BucketOutage,
+    damage::{DamageReports, DamagedSegment},
+    paced_loads::PacedLoads,
+    read_ahead::{Chunk, ReadAhead, limit_for, segment_at, segments_from},
+    slices::{LOAD_BYTES, Obstacle, ReadRange, Taken},
+};

@@ -6,11 +6,11 @@
 
 use queen_model::store::Load;
 
-use super::slices::LOAD_BYTES;
+use super::LOAD_BYTES;
 use crate::{
     core::Core,
     meter::HashSet,
-    ops::{feature::Feature, operations::OpKey},
+    ops::{Feature, OpKey},
 };
 
 /// The first loads of an operation may take this part of the cache together, if they have their usual size.

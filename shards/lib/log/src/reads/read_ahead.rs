@@ -15,8 +15,8 @@ use queen_model::{
     store::{Load, SEGMENTS_PER_LOAD},
 };
 
-use super::slices::LOAD_BYTES;
-use crate::{core::Core, ops::feature::Feature, rows::table::PartitionSlot};
+use super::LOAD_BYTES;
+use crate::{core::Core, ops::Feature, rows::PartitionSlot};
 
 /// A stream is extended while it has less than this in loads that its reader has not got through.
 const WINDOW_BYTES: usize = 2 * LOAD_BYTES as usize;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use queen_model::{request::Slice, segment::Format, store::Load};
 
-use super::read_ahead::segments_from;
+use super::segments_from;
 use crate::{
     core::Core,
-    ops::{feature::Feature, operations::OpKey},
-    rows::table::{GroupSlot, PartitionSlot},
+    ops::{Feature, OpKey},
+    rows::{GroupSlot, PartitionSlot},
 };
 
 /// Size in bytes of the stored segments that one request reads.

@@ -10,15 +10,12 @@ use queen_model::{
     store::Load,
 };
 
-use super::table::{GroupSlot, PartitionSlot, QueueSlot};
+use super::{GroupSlot, PartitionSlot, QueueSlot};
 use crate::{
     core::Core,
-    groups::group::CursorState,
-    ops::{
-        feature::Feature,
-        operations::{OpKey, Wait},
-    },
-    peers::refresh::CURSORS_MAX,
+    groups::CursorState,
+    ops::{Feature, OpKey, Wait},
+    peers::CURSORS_MAX,
 };
 
 /// What a partition is read for.

@@ -2,8 +2,8 @@
 
 use queen_coop as coop;
 
-use super::table::{PartitionSlot, QueueSlot};
-use crate::{core::Core, ops::feature::Feature};
+use super::{PartitionSlot, QueueSlot};
+use crate::{core::Core, ops::Feature};
 
 /// A turn drops this many for each row of a small step.
 const PARTITIONS_PER_ROW: usize = 2;

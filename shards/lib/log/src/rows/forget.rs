@@ -7,11 +7,11 @@
 
 use queen_model::id::PartitionId;
 
-use super::table::{PartitionSlot, QueueSlot};
+use super::{PartitionSlot, QueueSlot};
 use crate::{
     core::Core,
-    groups::group::CursorState,
-    ops::{feature::Feature, kind::Kind, operations::Wait, waitlists::Awaited},
+    groups::CursorState,
+    ops::{Awaited, Feature, Kind, Wait},
 };
 
 impl<F: Feature> Core<F> {

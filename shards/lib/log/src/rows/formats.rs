@@ -11,15 +11,11 @@ use queen_model::{
     store::{Load, Work},
 };
 
-use super::table::PartitionSlot;
+use super::PartitionSlot;
 use crate::{
     core::Core,
-    ops::{
-        feature::Feature,
-        jobs::Job,
-        operations::{OpKey, Wait},
-    },
-    reads::slices::LOAD_BYTES,
+    ops::{Feature, Job, OpKey, Wait},
+    reads::LOAD_BYTES,
 };
 
 impl<F: Feature> Core<F> {

@@ -18,17 +18,10 @@ use queen_model::{
     store::{Admin, Work},
 };
 
-use super::{
-    restarts::LastRestart,
-    table::{PartitionSlot, QueueSlot},
-};
+use super::{PartitionSlot, QueueSlot, restarts::LastRestart};
 use crate::{
     core::Core,
-    ops::{
-        feature::Feature,
-        jobs::Job,
-        operations::{OpKey, Wait},
-    },
+    ops::{Feature, Job, OpKey, Wait},
 };
 
 /// Maximum number of partitions in one piece of work.

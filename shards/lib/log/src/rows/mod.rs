@@ -16,3 +16,12 @@ pub(crate) mod sharing;
 pub(crate) mod shrink;
 pub(crate) mod table;
 mod use_order;
+pub(crate) use self::{
+    cache::{Arrival, Cache, CachedSegment, Partition, Queue},
+    catch_up::ReadFor,
+    doomed::Doomed,
+    losses::Losses,
+    resolve::{Resolution, newest_below},
+    room::{EvictionState, RowMemory},
+    table::{CursorKey, GroupSlot, PartitionSlot, QueueSlot, Table},
+};

@@ -10,18 +10,11 @@ use queen_model::{
     store::{Create, Load, Work},
 };
 
-use super::{
-    catch_up::ReadFor,
-    table::{GroupSlot, PartitionSlot, QueueSlot},
-};
+use super::{GroupSlot, PartitionSlot, QueueSlot, ReadFor};
 use crate::{
     core::Core,
-    groups::group::Group,
-    ops::{
-        feature::Feature,
-        jobs::Job,
-        operations::{OpKey, Wait},
-    },
+    groups::Group,
+    ops::{Feature, Job, OpKey, Wait},
 };
 
 /// Rounds of reading before a pop or fetch settles for what is cached.

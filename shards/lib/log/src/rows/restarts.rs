@@ -8,11 +8,8 @@ use std::collections::BTreeSet;
 
 use queen_model::{id::QueueId, kafka::epochs::Restart, store::JobId};
 
-use super::{
-    cache::Partition,
-    table::{PartitionSlot, QueueSlot},
-};
-use crate::{core::Core, ops::feature::Feature};
+use super::{Partition, PartitionSlot, QueueSlot};
+use crate::{core::Core, ops::Feature};
 
 /// The last restart of the store.
 #[derive(Debug, Default)]

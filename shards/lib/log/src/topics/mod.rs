@@ -23,17 +23,10 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use self::tags::{Digests, Known};
 use crate::{
     core::Core,
-    groups::scan::PAGE_ROWS,
+    groups::PAGE_ROWS,
     meter::HashMap,
-    ops::{
-        feature::Feature,
-        operations::{OpKey, StepResult, Wait},
-    },
-    rows::{
-        cache::Cache,
-        resolve::Resolution,
-        table::{PartitionSlot, QueueSlot},
-    },
+    ops::{Feature, OpKey, StepResult, Wait},
+    rows::{Cache, PartitionSlot, QueueSlot, Resolution},
 };
 
 /// The partition that a ranked queue gets if it has none. Pushes that name no partition go there too.

@@ -9,11 +9,8 @@ use queen_model::{
 
 use super::{HEAD_BYTES, TopicOp, Topics, is_ranked};
 use crate::{
-    ops::operations::{OpKey, Operations},
-    rows::{
-        cache::{Cache, Partition},
-        table::QueueSlot,
-    },
+    ops::{OpKey, Operations},
+    rows::{Cache, Partition, QueueSlot},
 };
 
 impl Topics {

@@ -8,7 +8,7 @@ use queen_model::kafka::{
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{TopicOp, TopicView, Topics};
-use crate::rows::cache::Cache;
+use crate::rows::Cache;
 
 /// Digests of a view's partitions, which do not depend on the order of their changes.
 #[derive(Debug, Default)]

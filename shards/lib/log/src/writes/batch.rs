@@ -14,13 +14,13 @@ use queen_model::{
 };
 
 use crate::{
-    appends::{body::AppendBody, dedup, inflight::InflightAppend, segment_transactions::SegmentTransactions},
+    appends::{AppendBody, InflightAppend, SegmentTransactions, dedup},
     core::Core,
     meter::HashMap,
-    ops::{feature::Feature, jobs::Job, operations::OpKey},
-    picker::{ledger::Ledger, run::Position},
-    pops::shared::write::{Joiner, SharedWrite},
-    rows::table::{CursorKey, GroupSlot, PartitionSlot},
+    ops::{Feature, Job, OpKey},
+    picker::{Ledger, Position},
+    pops::{Joiner, SharedWrite},
+    rows::{CursorKey, GroupSlot, PartitionSlot},
 };
 
 /// Pushes join a segment until it has this size in bytes. A single push is never split.

@@ -19,14 +19,13 @@ use std::{collections::BTreeMap, mem};
 use queen_model::{row::DeadLetter, small_write, store::JobId};
 
 use super::{
-    batch::{AppendPlan, CursorPlan, Plan, PopPlan, WritePurpose},
-    direct::{BatchKey, DirectBatches, Route},
-    pacing::{Class, Pacing},
+    AppendPlan, Class, CursorPlan, Pacing, Plan, PopPlan, Route, WritePurpose,
+    direct::{BatchKey, DirectBatches},
 };
 use crate::{
     meter::HashMap,
-    pops::shared::write::SharedWrite,
-    rows::table::{CursorKey, GroupSlot, PartitionSlot},
+    pops::SharedWrite,
+    rows::{CursorKey, GroupSlot, PartitionSlot},
 };
 
 /// Writes join a batch until it has this size in bytes, or this number of rows.

@@ -11,12 +11,12 @@ use std::{collections::BTreeMap, mem};
 
 use queen_model::{id::QueueId, store::JobId};
 
-use super::batch::{AppendPlan, Plan};
+use super::{AppendPlan, Plan};
 use crate::{
     core::Core,
     meter::HashMap,
-    ops::{feature::Feature, operations::OpKey},
-    rows::table::PartitionSlot,
+    ops::{Feature, OpKey},
+    rows::PartitionSlot,
 };
 
 /// A batch is due at this age or size.

@@ -6,3 +6,10 @@ pub(crate) mod direct;
 mod movable;
 pub(crate) mod pacing;
 pub(crate) mod turns;
+pub(crate) use self::{
+    batch::{AppendPlan, CursorPlan, MessagePlan, PartPlan, Plan, PopPlan, RunPlan, WritePurpose},
+    commits::{Commits, Writes},
+    direct::Route,
+    pacing::{Class, Pacing, clients_rows},
+    turns::{Row, Turns},
+};

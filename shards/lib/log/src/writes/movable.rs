@@ -6,13 +6,13 @@
 
 use queen_model::{id::offset_of_message_id, kafka::transactions::Visibility, segment::Format};
 
-use super::batch::{AppendPlan, MessagePlan};
+use super::{AppendPlan, MessagePlan};
 use crate::{
-    appends::{body::AppendBody, producer_state::ProducerState},
+    appends::{AppendBody, ProducerState},
     core::Core,
     meter::tick,
-    ops::{feature::Feature, operations::OpKey},
-    rows::table::PartitionSlot,
+    ops::{Feature, OpKey},
+    rows::PartitionSlot,
 };
 
 impl<F: Feature> Core<F> {

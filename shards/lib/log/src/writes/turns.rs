@@ -15,15 +15,12 @@ use std::{
     sync::Arc,
 };
 
-use super::direct::{GATHER_US, Route};
+use super::{Route, direct::GATHER_US};
 use crate::{
     News,
     core::Core,
-    ops::{
-        feature::Feature,
-        operations::{OpKey, Operations, Wait},
-    },
-    rows::table::{GroupSlot, PartitionSlot},
+    ops::{Feature, OpKey, Operations, Wait},
+    rows::{GroupSlot, PartitionSlot},
 };
 
 /// A first loss may only mean that the cached row was old.

@@ -11,11 +11,8 @@ use queen_model::{
 
 use crate::{
     News,
-    features::{
-        Core, Features,
-        op::{FeatureOp, start_admin},
-    },
-    ops::operations::{OpKey, StepResult},
+    features::{Core, FeatureOp, Features, op::start_admin},
+    ops::{OpKey, StepResult},
 };
 
 /// Maximum number of queues that one step changes.

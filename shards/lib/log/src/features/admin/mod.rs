@@ -11,11 +11,11 @@ use queen_model::{
 };
 
 use self::groups::group_step_done;
-use super::{Core, Features, op::FeatureOp};
+use super::{Core, FeatureOp, Features};
 use crate::{
     News,
-    ops::operations::{OpKey, StepResult},
-    rows::{resolve::Resolution, table::QueueSlot},
+    ops::{OpKey, StepResult},
+    rows::{QueueSlot, Resolution},
 };
 
 impl Features {

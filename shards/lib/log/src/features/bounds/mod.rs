@@ -19,18 +19,12 @@ use queen_model::{
 };
 
 use self::counts::{Begun, Bounds};
-use super::{
-    Core,
-    op::{FeatureJob, FeatureOp},
-};
+use super::{Core, FeatureJob, FeatureOp};
 use crate::{
-    appends::push::PartCheck,
+    appends::PartCheck,
     meter::{HashSet, tick},
-    ops::{
-        kind::{Kind, PushOp},
-        operations::{OpKey, StepResult, Wait},
-    },
-    rows::{resolve::Resolution, table::QueueSlot},
+    ops::{Kind, OpKey, PushOp, StepResult, Wait},
+    rows::{QueueSlot, Resolution},
 };
 
 /// The partitions in a page of a count. Other reads wait for it.

@@ -17,12 +17,9 @@ use queen_model::kafka::{
 
 use super::{KafkaTransactions, prefetch::prefetch_for_first_batches, rows::Access};
 use crate::{
-    appends::{
-        produce::{BatchState, ProduceOp},
-        senders::Sender,
-    },
+    appends::{BatchState, ProduceOp, Sender},
     features::Core,
-    ops::operations::{OpKey, Wait},
+    ops::{OpKey, Wait},
 };
 
 /// What a row says of a batch.

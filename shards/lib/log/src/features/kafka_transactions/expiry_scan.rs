@@ -18,13 +18,10 @@ use queen_model::{
 
 use super::{KafkaTransactions, Task, done, rows::Access};
 use crate::{
-    features::{Core, op::FeatureOp},
+    features::{Core, FeatureOp},
     meter::HashMap,
-    ops::{
-        kind::Kind,
-        operations::{OpKey, StepResult, Wait},
-    },
-    writes::direct::Route,
+    ops::{Kind, OpKey, StepResult, Wait},
+    writes::Route,
 };
 
 /// The interval while a transaction may be unfinished, the shortest one when a timeout is near, and the one otherwise.

@@ -18,15 +18,9 @@ use queen_model::{
 
 use super::{Gathered, KafkaTransactions};
 use crate::{
-    appends::{
-        produce::ProduceOp,
-        senders::{Markers, Sender},
-    },
+    appends::{Markers, ProduceOp, Sender},
     features::Core,
-    ops::{
-        kind::Kind,
-        operations::{OpKey, Wait},
-    },
+    ops::{Kind, OpKey, Wait},
 };
 
 /// The transactions that are being finished here.

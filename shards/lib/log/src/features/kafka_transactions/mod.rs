@@ -38,13 +38,10 @@ use self::{
     prefetch::prefetch_for_markers,
     rows::{Access, Rows},
 };
-use super::{
-    Core,
-    op::{FeatureJob, FeatureOp, start_admin},
-};
+use super::{Core, FeatureJob, FeatureOp, op::start_admin};
 use crate::{
-    ops::operations::{OpKey, Operations, StepResult, Wait},
-    rows::resolve::Resolution,
+    ops::{OpKey, Operations, StepResult, Wait},
+    rows::Resolution,
 };
 
 /// Maximum number of ids in one job, and of jobs of one kind at the same time. What arrives meanwhile shares the next.

@@ -18,7 +18,7 @@ use queen_model::{
 use super::{Gathered, KafkaTransactions, Task, answer, task};
 use crate::{
     features::Core,
-    ops::operations::{OpKey, Wait},
+    ops::{OpKey, Wait},
 };
 
 /// How long after the end of a transaction its row is written, if nothing else has replaced it.

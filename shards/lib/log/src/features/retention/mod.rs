@@ -18,7 +18,7 @@ use queen_model::{
 };
 
 use self::{rounds::Rounds, sizes::SizeLimits};
-use super::{Core, op::FeatureJob};
+use super::{Core, FeatureJob};
 
 /// What a job of retention is for.
 pub(crate) enum RetentionJob {

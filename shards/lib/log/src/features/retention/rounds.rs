@@ -11,7 +11,7 @@ use queen_model::{
 };
 
 use super::{Retention, RetentionJob};
-use crate::features::{Core, op::FeatureJob};
+use crate::features::{Core, FeatureJob};
 
 /// A step goes by options that are at most this old. A round may take long, and whoever turns retention off expects it to stop.
 const OPTIONS_AGE_MAX_US: u64 = 1_000_000;

@@ -18,7 +18,7 @@ use queen_model::{
 };
 
 use super::RetentionJob;
-use crate::{groups::scan::PAGE_ROWS, rows::shrink};
+use crate::{groups::PAGE_ROWS, rows::shrink};
 
 /// A partition is due once it has grown by its limit divided by this.
 const GROWTH_PARTS: u64 = 32;

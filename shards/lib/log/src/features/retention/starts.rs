@@ -11,11 +11,8 @@ use queen_model::{
 use super::Retention;
 use crate::{
     News,
-    features::{
-        Core,
-        op::{FeatureOp, start_admin},
-    },
-    ops::operations::{OpKey, StepResult},
+    features::{Core, FeatureOp, op::start_admin},
+    ops::{OpKey, StepResult},
 };
 
 impl Retention {

@@ -20,14 +20,11 @@ use super::{
 };
 use crate::{
     features::Core,
-    groups::group::{Availability, CursorState},
+    groups::{Availability, CursorState},
     meter::tick,
-    ops::operations::OpKey,
-    picker::ledger::Settlement,
-    rows::{
-        resolve::Resolution,
-        table::{CursorKey, GroupSlot},
-    },
+    ops::OpKey,
+    picker::Settlement,
+    rows::{CursorKey, GroupSlot, Resolution},
 };
 
 /// One step has the segments of at most this many partitions read. After some such steps, a claim takes what is cached.

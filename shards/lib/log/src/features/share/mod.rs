@@ -26,13 +26,13 @@ use self::{
     settle::SettleState,
     wait::Waiting,
 };
-use super::{Core, op::FeatureOp};
+use super::{Core, FeatureOp};
 use crate::{
-    groups::group::CursorState,
-    ops::operations::{OpKey, StepResult, Wait},
+    groups::CursorState,
+    ops::{OpKey, StepResult, Wait},
     picker::Limits,
-    pops::shared::write::{Joiner, SharedWrite},
-    rows::{catch_up::ReadFor, table::CursorKey},
+    pops::{Joiner, SharedWrite},
+    rows::{CursorKey, ReadFor},
 };
 
 /// A step ends once it waits for this many rows.

@@ -15,10 +15,10 @@ use super::settle::{Letters, add_letters};
 use crate::{
     features::Core,
     meter::tick,
-    ops::operations::OpKey,
+    ops::OpKey,
     picker::{Limits, Verdict},
-    reads::read_ahead::segments_from,
-    rows::table::CursorKey,
+    reads::segments_from,
+    rows::CursorKey,
 };
 
 /// One write passes at most this many stretches without records.

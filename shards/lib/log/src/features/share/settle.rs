@@ -21,15 +21,12 @@ use super::{
 };
 use crate::{
     features::Core,
-    groups::group::CursorState,
+    groups::CursorState,
     meter::tick,
-    ops::operations::{OpKey, Wait},
-    picker::{
-        Fate,
-        ledger::{Ledger, Settlement},
-    },
-    reads::read_ahead::segment_at,
-    rows::{resolve::Resolution, table::CursorKey},
+    ops::{OpKey, Wait},
+    picker::{Fate, Ledger, Settlement},
+    reads::segment_at,
+    rows::{CursorKey, Resolution},
 };
 
 const REJECTED: &str = "Rejected by a member of the share group";

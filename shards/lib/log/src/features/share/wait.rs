@@ -9,11 +9,8 @@ use super::{ShareOp, claim::Search};
 use crate::{
     features::Core,
     meter::tick,
-    ops::{
-        operations::{OpKey, StepResult},
-        waitlists::Awaited,
-    },
-    rows::table::CursorKey,
+    ops::{Awaited, OpKey, StepResult},
+    rows::CursorKey,
 };
 
 /// How often a claim looks again if nothing will wake it.

@@ -20,7 +20,7 @@ use queen_model::{
 };
 
 use self::{keyless::Keyless, turns::Turns};
-use super::{Core, op::FeatureJob};
+use super::{Core, FeatureJob};
 use crate::LogConfig;
 
 pub(crate) use self::{firing::Firing, ops::TimerPlan};

@@ -19,8 +19,8 @@ use super::Timers;
 use crate::{
     features::Core,
     meter::{HashMap, HashSet},
-    ops::operations::OpKey,
-    rows::resolve::Resolution,
+    ops::OpKey,
+    rows::Resolution,
 };
 
 /// What a transaction does with timers.

@@ -6,11 +6,7 @@ use queen_model::{
 };
 
 use super::{Transactions, bundles::BundlePlan, locks::letters_removed, transaction::Stage};
-use crate::features::{
-    Core,
-    op::{FeatureJob, FeatureOp},
-    timers::Timers,
-};
+use crate::features::{Core, FeatureJob, FeatureOp, timers::Timers};
 
 impl Transactions {
     /// Commits the next bundles, if there are any and a commit may start.

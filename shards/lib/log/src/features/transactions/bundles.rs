@@ -21,9 +21,9 @@ use queen_model::{
 use super::contention::ContentionBackoff;
 use crate::{
     meter::tick,
-    ops::operations::{Lock, OpKey},
-    rows::table::PartitionSlot,
-    writes::batch::{AppendPlan, CursorPlan},
+    ops::{Lock, OpKey},
+    rows::PartitionSlot,
+    writes::{AppendPlan, CursorPlan},
 };
 
 /// Number of commits of bundles that run at the same time. Transactions that arrive meanwhile share the next one.

@@ -12,7 +12,7 @@ use super::{Transactions, keys, transaction::TransactionOp};
 use crate::{
     features::{Core, timers::Firing},
     meter::HashSet,
-    ops::operations::{Lock, OpKey, Wait},
+    ops::{Lock, OpKey, Wait},
     rows::shrink,
 };
 

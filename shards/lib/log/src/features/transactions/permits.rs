@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     features::Core,
-    ops::operations::{Lock, OpKey, Wait},
+    ops::{Lock, OpKey, Wait},
 };
 
 /// How long a turn is kept, in microseconds. No commit takes that long.

@@ -12,23 +12,11 @@ use queen_model::{
 use crate::{
     core::Core,
     meter::tick,
-    ops::{
-        feature::Feature,
-        kind::{AckGroup, AckOp},
-        operations::{OpKey, Wait},
-    },
-    picker::{
-        Fate, Limits,
-        ledger::{Ledger, Settlement},
-        run::severity,
-    },
-    pops::{
-        ack::{AckOrigin, CursorRef, RETRIES_EXHAUSTED},
-        ack_search::{AckSearch, AckTarget},
-        renewal,
-    },
-    reads::read_ahead::segment_at,
-    rows::{catch_up::ReadFor, table::PartitionSlot},
+    ops::{AckGroup, AckOp, Feature, OpKey, Wait},
+    picker::{Fate, Ledger, Limits, Settlement, severity},
+    pops::{AckOrigin, AckSearch, AckTarget, CursorRef, ack::RETRIES_EXHAUSTED, renewal},
+    reads::segment_at,
+    rows::{PartitionSlot, ReadFor},
 };
 
 const NOOP: AckSuccess = AckSuccess { noop: true, dead: false, conflated: None };

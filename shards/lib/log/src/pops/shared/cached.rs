@@ -3,14 +3,10 @@
 use queen_model::spans::{Spans, UNFINISHED_MAX};
 
 use crate::{
-    groups::group::{Availability, CursorState, Group},
+    groups::{Availability, CursorState, Group},
     meter::HashMap,
-    picker::{ledger::spans_of_run, run::Position},
-    rows::{
-        cache::{Partition, Queue},
-        shrink,
-        table::PartitionSlot,
-    },
+    picker::{Position, spans_of_run},
+    rows::{Partition, PartitionSlot, Queue, shrink},
 };
 
 /// Cursors with larger spans count as [delayed](crate::groups::timed), so that a refresh reads only a few of them again.

@@ -11,12 +11,8 @@ use queen_model::{
 
 use crate::{
     core::Core,
-    ops::{
-        feature::Feature,
-        kind::RequeueCause,
-        operations::{OpKey, StepResult},
-    },
-    pops::ack::CursorRef,
+    ops::{Feature, OpKey, RequeueCause, StepResult},
+    pops::CursorRef,
 };
 
 /// The state of an extension in spans.

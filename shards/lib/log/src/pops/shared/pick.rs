@@ -8,22 +8,15 @@ use queen_model::{
     spans::Span,
 };
 
-use super::write::Joiner;
 use crate::{
     core::Core,
-    groups::group::CursorState,
+    groups::CursorState,
     meter::tick,
-    ops::{feature::Feature, operations::OpKey},
-    picker::{
-        Limits, Verdict,
-        ledger::{Ledger, Settlement},
-    },
-    pops::delays::RECHECK_US,
-    reads::{
-        read_ahead::segments_from,
-        slices::{Obstacle, ReadRange, Taken},
-    },
-    rows::table::CursorKey,
+    ops::{Feature, OpKey},
+    picker::{Ledger, Limits, Settlement, Verdict},
+    pops::{Joiner, delays::RECHECK_US},
+    reads::{Obstacle, ReadRange, Taken, segments_from},
+    rows::CursorKey,
 };
 
 /// A pop gives up at most this many messages in one write.

@@ -7,14 +7,11 @@ use queen_model::{request::Acked, row::DeadLetter};
 
 use crate::{
     core::Core,
-    groups::group::CursorState,
-    ops::{
-        feature::Feature,
-        operations::{OpKey, Wait},
-    },
-    picker::ledger::Ledger,
-    rows::table::{CursorKey, GroupSlot, PartitionSlot},
-    writes::batch::WritePurpose,
+    groups::CursorState,
+    ops::{Feature, OpKey, Wait},
+    picker::Ledger,
+    rows::{CursorKey, GroupSlot, PartitionSlot},
+    writes::WritePurpose,
 };
 
 /// A shared write, with those that wait for its outcome.

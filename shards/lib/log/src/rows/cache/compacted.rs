@@ -11,8 +11,7 @@ use std::ops::Range;
 
 use queen_model::{options::CLEANUP_POLICY, row::QueueRow, segment::compacted::CACHED_MAX_MS};
 
-use super::{Cache, CachedSegment, Partition};
-use crate::rows::table::PartitionSlot;
+use crate::rows::{Cache, CachedSegment, Partition, PartitionSlot};
 
 /// A partition is searched for expired segments this often, while it is read.
 const SWEEP_US: u64 = 500_000;

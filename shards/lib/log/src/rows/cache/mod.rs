@@ -30,21 +30,16 @@ use self::{
     one_group::Hidden,
 };
 use super::{
+    EvictionState, GroupSlot, PartitionSlot, QueueSlot, Table,
     evicted::Evicted,
     isolation::{AbortedCache, Isolation},
     pinned::PinnedRequests,
-    room::EvictionState,
     sharing::Sharing,
     shrink,
-    table::{GroupSlot, PartitionSlot, QueueSlot, Table},
     use_order::{Part, Use, UseOrder},
 };
 use crate::{
-    appends::{
-        dedup::{ID_BYTES, Index},
-        inflight::InflightAppends,
-        producer_state::ProducerState,
-    },
+    appends::{ID_BYTES, Index, InflightAppends, ProducerState},
     meter::{HashMap, tick},
 };
 

@@ -6,8 +6,10 @@
 
 use std::{ops::Range, sync::Arc};
 
-use super::{CachedSegment, Partition};
-use crate::meter::HashMap;
+use crate::{
+    meter::HashMap,
+    rows::{CachedSegment, Partition},
+};
 
 /// What a partition knows once such a message was cached. Readers of other partitions do not look for any.
 #[derive(Debug, Default)]

@@ -18,7 +18,7 @@ use std::ops::Range;
 
 use queen_model::kafka::transactions::Visibility;
 
-use super::cache::Partition;
+use super::Partition;
 
 pub(crate) use self::aborted::AbortedCache;
 /// What a cached partition knows of the offsets that are hidden in it.

@@ -4,15 +4,11 @@ use std::collections::VecDeque;
 
 use queen_model::request::{Answer, Failure};
 
-use super::RowMemory;
 use crate::{
     core::Core,
     meter::HashMap,
-    ops::{
-        feature::Feature,
-        kind::Kind,
-        operations::{OpKey, Operations},
-    },
+    ops::{Feature, Kind, OpKey, Operations},
+    rows::RowMemory,
 };
 
 /// A request that names at most this many partitions never waits.

@@ -14,12 +14,12 @@ use std::collections::VecDeque;
 
 use queen_model::{id::PartitionId, store::JobId};
 
-use super::{CURSOR_BYTES, EvictionState, PARTITION_BYTES, Total};
+use super::{CURSOR_BYTES, PARTITION_BYTES, Total};
 use crate::{
     core::Core,
     meter::HashSet,
-    ops::{feature::Feature, operations::OpKey, waitlists::Awaited},
-    rows::table::{GroupSlot, PartitionSlot, QueueSlot},
+    ops::{Awaited, Feature, OpKey},
+    rows::{EvictionState, GroupSlot, PartitionSlot, QueueSlot},
 };
 
 /// A pass frees this part of the room, up to this size, so that the next one is not due at once.

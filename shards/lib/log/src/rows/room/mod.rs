@@ -9,14 +9,11 @@ mod eviction;
 use queen_model::{kafka::producers::Producers, store::JobId};
 
 use self::{admission::Admission, eviction::Clock};
-use super::table::{GroupSlot, PartitionSlot, QueueSlot};
+use super::{GroupSlot, PartitionSlot, QueueSlot};
 use crate::{
     core::Core,
-    groups::scan::PAGE_ROWS,
-    ops::{
-        feature::Feature,
-        operations::{OpKey, Operations},
-    },
+    groups::PAGE_ROWS,
+    ops::{Feature, OpKey, Operations},
 };
 
 /// The sizes of rows without their names, with their places in tables and indexes. That of a partition includes the

@@ -7,13 +7,10 @@ use queen_model::{id::LeaseId, store::Load, transaction::Rollback};
 use super::{TransactionOp, Writes};
 use crate::{
     features::Core,
-    ops::operations::OpKey,
-    picker::{ledger::Ledger, run::Position},
-    pops::{
-        ack::{AckDecision, AckOrigin, AckWrite, CursorRef, kept},
-        shared::ack::SharedAcks,
-    },
-    writes::batch::{CursorPlan, WritePurpose},
+    ops::OpKey,
+    picker::{Ledger, Position},
+    pops::{AckDecision, AckOrigin, AckWrite, CursorRef, SharedAcks, kept},
+    writes::{CursorPlan, WritePurpose},
 };
 
 /// The dead letters that a transaction makes are copies, and may have a quarter of the cache's size, or this much. A single

@@ -10,8 +10,8 @@ use crate::{
         Core,
         bounds::{Verdict, bound_of, counts::Bounds, refuse_as_full},
     },
-    ops::operations::{OpKey, StepResult},
-    rows::table::QueueSlot,
+    ops::{OpKey, StepResult},
+    rows::QueueSlot,
 };
 
 /// The most cursors in a queue whose acks are taken into account. Each costs the store a read.

@@ -34,24 +34,17 @@ use super::{
     keys::{self, KeyPlan, KeyRows},
 };
 use crate::{
-    appends::push::PartCheck,
+    appends::PartCheck,
     features::{
-        Core,
+        Core, FeatureOp,
         bounds::counts::Bounds,
-        op::FeatureOp,
         timers::{Firing, TimerPlan, ops::decide_timer_ops},
     },
     meter::HashMap,
-    ops::{
-        kind::AckOp,
-        operations::{Lock, OpKey, Operations, StepResult, Wait},
-    },
-    pops::ack::{AckWrite, CursorRef},
-    rows::{resolve::Resolution, table::PartitionSlot},
-    writes::{
-        batch::{AppendPlan, PartPlan, WritePurpose},
-        direct::Route,
-    },
+    ops::{AckOp, Lock, OpKey, Operations, StepResult, Wait},
+    pops::{AckWrite, CursorRef},
+    rows::{PartitionSlot, Resolution},
+    writes::{AppendPlan, PartPlan, Route, WritePurpose},
 };
 
 /// A transaction of the spool with more bytes of messages does not keep them beside its segments, because they may not fit

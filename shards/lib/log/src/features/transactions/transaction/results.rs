@@ -20,8 +20,8 @@ use crate::{
         },
     },
     meter::HashMap,
-    ops::operations::{OpKey, StepResult},
-    rows::resolve::Resolution,
+    ops::{OpKey, StepResult},
+    rows::Resolution,
 };
 
 /// Maximum size in bytes of the values that reads of several keys return in one transaction.

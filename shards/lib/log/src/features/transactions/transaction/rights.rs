@@ -14,7 +14,7 @@ use super::TransactionOp;
 use crate::{
     features::Core,
     meter::{HashSet, tick},
-    ops::operations::{OpKey, StepResult},
+    ops::{OpKey, StepResult},
     rights::required_queues,
 };
 

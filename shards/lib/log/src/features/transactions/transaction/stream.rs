@@ -15,16 +15,13 @@ use queen_model::{
 use super::{TransactionOp, Writes};
 use crate::{
     features::Core,
-    groups::group::CursorState,
+    groups::CursorState,
     meter::tick,
-    ops::operations::OpKey,
-    picker::run::Position,
-    pops::{
-        ack::{AckWrite, CursorRef, kept},
-        ack_search::{AckSearch, AckTarget},
-    },
-    reads::read_ahead::segments_from,
-    rows::resolve::Resolution,
+    ops::OpKey,
+    picker::Position,
+    pops::{AckSearch, AckTarget, AckWrite, CursorRef, kept},
+    reads::segments_from,
+    rows::Resolution,
 };
 
 /// What is known of the messages that a cycle has consumed. Their segments may not fit into the cache together.
