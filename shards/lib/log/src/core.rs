@@ -12,17 +12,17 @@ use queen_model::{
 };
 
 use crate::{
-    Counters, LogConfig,
+    Counters, Event, Feature, GroupSlot, Job, Kind, LogConfig, OpKey, Operations,
     appends::{ProduceQueues, PushOrder},
     groups::{Group, KafkaMembers},
     meter::HashMap,
-    ops::{Deadlines, Event, Feature, Job, Jobs, Kind, OpKey, Operations, StoreClock, Waitlists},
+    ops::{Deadlines, Jobs, StoreClock, Waitlists},
     peers::{DeferredEnds, RecentStarts, Refresh},
     picker::DecodedSpans,
     pops::{Herd, LateAcks, Leases, Listings, MovingCursors, Renewals},
     reads::{AnswerRoom, ReadAhead},
     reports::Reports,
-    rows::{Cache, Doomed, GroupSlot, Losses, RowMemory, Table},
+    rows::{Cache, Doomed, Losses, RowMemory, Table},
     topics::Topics,
     writes::{Class, Commits, Pacing, Turns, clients_rows},
 };

@@ -29,14 +29,13 @@ mod api;
 mod appends;
 mod changed_queues;
 mod core;
-mod picker;
-
 mod features;
 mod groups;
 mod meter;
 mod ops;
 mod outcomes;
 mod peers;
+mod picker;
 mod pops;
 pub mod queue_meters;
 mod reads;
@@ -56,6 +55,13 @@ pub use self::{
     pops::leases::Leases,
     reads::damage::DamagedSegment,
     reports::Reports,
+};
+
+// What nearly every module needs.
+use self::{
+    core::Core,
+    ops::{Event, Feature, Job, Kind, Operations, StepResult, Wait},
+    rows::{CursorKey, GroupSlot, PartitionSlot, QueueSlot, Resolution},
 };
 
 /// Configuration of a [`Log`].

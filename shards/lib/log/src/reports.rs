@@ -12,16 +12,14 @@ use queen_model::{
 };
 
 use crate::{
+    Core, CursorKey, Feature, PartitionSlot,
     appends::{HiddenPush, HiddenPushes},
     changed_queues::ChangedQueues,
-    core::Core,
     meter::HashMap,
-    ops::Feature,
     peers::{News, PartitionName},
     queue_meters::QueueMeters,
     reads::{DamageReports, DamagedSegment},
     replays::Replays,
-    rows::{CursorKey, PartitionSlot},
 };
 
 /// The reports that the caller has not taken yet, and the delivery times.

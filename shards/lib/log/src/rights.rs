@@ -12,12 +12,7 @@ use queen_model::{
     request::{Failure, PushPart},
 };
 
-use crate::{
-    core::Core,
-    meter::tick,
-    ops::{AckOp, Feature, OpKey, StepResult},
-    rows::{QueueSlot, Resolution},
-};
+use crate::{Core, Feature, OpKey, QueueSlot, Resolution, StepResult, meter::tick, ops::AckOp};
 
 /// The queues that pushes may not create.
 pub(crate) fn required_queues(parts: &[PushPart]) -> impl Iterator<Item = &Arc<str>> {

@@ -3,12 +3,13 @@
 
 use super::Log;
 use crate::{
+    Job, Kind, OpKey, Wait,
     appends::{BatchState, ProduceOp, Sender},
     features::{
         Core, FeatureJob, FeatureOp,
         transactions::{bundles::Member, transaction::Stage},
     },
-    ops::{AckState, Job, Kind, Op, OpKey, PartState, Wait},
+    ops::{AckState, Op, PartState},
     writes::{CursorPlan, WritePurpose, Writes},
 };
 

@@ -15,9 +15,8 @@ use queen_model::{
 };
 
 use crate::{
-    LogConfig,
+    Job, LogConfig, OpKey, StepResult,
     features::{Core, Features},
-    ops::{Job, OpKey, StepResult},
     writes::Class,
 };
 

@@ -13,12 +13,13 @@ use queen_model::{
 
 use super::Log;
 use crate::{
+    Kind, OpKey, StepResult,
     appends::ProduceOp,
     features::{
         FeatureOp, admin::groups::ChangeOp, kafka_transactions::Task, share::ShareOp,
         transactions::transaction::TransactionOp,
     },
-    ops::{AckOp, FetchOp, Kind, OpKey, PushOp, RequeueCause, RequeueOp, StepResult},
+    ops::{AckOp, FetchOp, PushOp, RequeueCause, RequeueOp},
     pops::{PopOp, Progress},
     rights::required_queues,
     topics::{CreateTopicOp, TopicOp},

@@ -13,10 +13,9 @@ use queen_model::{
 };
 
 use crate::{
-    core::Core,
+    Core, Feature, OpKey, PartitionSlot,
     meter::{HashMap, HashSet},
-    ops::{Feature, OpKey},
-    rows::{PartitionSlot, newest_below},
+    rows::newest_below,
 };
 
 /// How much more the clocks may differ than has been observed.

@@ -6,12 +6,7 @@
 
 use queen_model::{kafka::transactions::Visibility, record::Records, store::JobId};
 
-use crate::{
-    core::Core,
-    ops::{Feature, OpKey, Wait},
-    rows::PartitionSlot,
-    writes::Route,
-};
+use crate::{Core, Feature, OpKey, PartitionSlot, Wait, writes::Route};
 
 /// The appends of a partition that are being built or in commit.
 #[derive(Debug, Default)]

@@ -23,9 +23,8 @@ use queen_model::{
 
 use super::{ProducerState, Sender, senders::Admissions};
 use crate::{
-    core::Core,
-    ops::{Event, Feature, OpKey, StepResult},
-    rows::{PartitionSlot, ReadFor, Resolution},
+    Core, Event, Feature, OpKey, PartitionSlot, Resolution, StepResult,
+    rows::ReadFor,
     writes::{MessagePlan, PartPlan, Route},
 };
 

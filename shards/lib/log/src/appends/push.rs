@@ -15,11 +15,11 @@ use super::{
     ids::{CLOCK_SKEW_US, time_of_id},
 };
 use crate::{
-    core::Core,
+    Core, Feature, OpKey, PartitionSlot, Resolution, StepResult, Wait,
     meter::{HashMap, HashSet, tick},
-    ops::{Feature, OpKey, PartState, PushOp, StepResult, Wait},
+    ops::{PartState, PushOp},
     rights::required_queues,
-    rows::{Partition, PartitionSlot, Resolution},
+    rows::Partition,
     writes::{AppendPlan, Class, MessagePlan, PartPlan, Route},
 };
 

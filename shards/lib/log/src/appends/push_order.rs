@@ -8,10 +8,7 @@ use std::{
 use queen_coop as coop;
 use queen_model::request::PushRequest;
 
-use crate::{
-    ops::{OpKey, Operations},
-    writes::Class,
-};
+use crate::{OpKey, Operations, writes::Class};
 
 /// The parts of wide pushes that are not planned yet, and of the pushes behind them: by the hash of their partition's names,
 /// the serial number of their operation, and their place in it. Partitions with the same hash only wait for each other.

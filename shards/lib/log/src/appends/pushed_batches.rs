@@ -17,10 +17,9 @@ use queen_model::{
 
 use super::produce::{BatchDecision, Role, judge};
 use crate::{
-    core::Core,
+    Core, Feature, OpKey, PartitionSlot, Wait,
     meter::HashMap,
-    ops::{Feature, OpKey, PartState, PushOp, Wait},
-    rows::PartitionSlot,
+    ops::{PartState, PushOp},
     writes::{MessagePlan, PartPlan},
 };
 

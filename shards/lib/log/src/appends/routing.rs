@@ -11,12 +11,7 @@ use queen_model::{
     timer::{TimerOp, TimerResult},
 };
 
-use crate::{
-    core::Core,
-    meter::HashSet,
-    ops::{Feature, OpKey},
-    rows::{PartitionSlot, QueueSlot, Resolution},
-};
+use crate::{Core, Feature, OpKey, PartitionSlot, QueueSlot, Resolution, meter::HashSet};
 
 /// A queue is reported once within this time, and at most [`QUEUES_MAX`] are.
 const INTERVAL_US: u64 = 3600 * 1_000_000;

@@ -12,9 +12,7 @@ use queen_model::{
 };
 
 use crate::{
-    core::Core,
-    ops::Feature,
-    rows::PartitionSlot,
+    Core, Feature, PartitionSlot,
     writes::{AppendPlan, Route},
 };
 

@@ -12,10 +12,7 @@ use queen_model::{
     store::{Load, Work},
 };
 
-use crate::{
-    core::Core,
-    ops::{Feature, Job, OpKey, Wait},
-};
+use crate::{Core, Feature, Job, OpKey, Wait};
 
 /// Who the batches of an operation are from.
 #[derive(Debug)]

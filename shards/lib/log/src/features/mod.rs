@@ -27,10 +27,7 @@ use self::{
     timers::Timers,
     transactions::{Transactions, transaction::TransactionOp},
 };
-use crate::{
-    LogConfig,
-    ops::{Event, Kind, OpKey, StepResult},
-};
+use crate::{Event, Kind, LogConfig, OpKey, StepResult};
 
 pub(crate) type Core = crate::core::Core<FeatureOp>;
 

@@ -22,7 +22,7 @@ use super::{
     share::ShareOp,
     transactions::{bundles::BundlePlan, transaction::TransactionOp},
 };
-use crate::ops::{CursorUse, Feature, OpKey, StepResult};
+use crate::{Feature, OpKey, StepResult, ops::CursorUse};
 
 /// The kind of a feature's operation, with its state.
 #[derive(Debug)]

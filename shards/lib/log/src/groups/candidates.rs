@@ -1,11 +1,7 @@
 //! Keeps the [candidates](super::group) of groups up to date, and wakes those who wait for their messages.
 
 use super::Availability;
-use crate::{
-    core::Core,
-    ops::{Awaited, Feature},
-    rows::{GroupSlot, PartitionSlot, QueueSlot},
-};
+use crate::{Core, Feature, GroupSlot, PartitionSlot, QueueSlot, ops::Awaited};
 
 /// How long a group leaves a damaged segment alone.
 const DAMAGE_RETRY_US: i64 = 2_000_000;

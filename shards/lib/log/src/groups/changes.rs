@@ -10,12 +10,7 @@ use std::mem;
 use queen_model::groups::ChangedGroup;
 
 use super::CursorState;
-use crate::{
-    core::Core,
-    meter::tick,
-    ops::{Event, Feature, Kind, Wait},
-    rows::GroupSlot,
-};
+use crate::{Core, Event, Feature, GroupSlot, Kind, Wait, meter::tick};
 
 impl<F: Feature> Core<F> {
     /// Drops what is cached about a group that an operator has changed. Returns whether the change is news.

@@ -18,11 +18,7 @@ use queen_model::{
 };
 
 use super::members::{REFRESH_US, STALE_US};
-use crate::{
-    core::Core,
-    meter::HashMap,
-    ops::{Feature, Job, OpKey, StepResult, Wait},
-};
+use crate::{Core, Feature, Job, OpKey, StepResult, Wait, meter::HashMap};
 
 /// What facades have done with the groups that pops and seeks have named.
 #[derive(Debug, Default)]

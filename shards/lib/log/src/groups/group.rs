@@ -18,11 +18,11 @@ use queen_model::{
 
 use super::{Scan, timed::Timed};
 use crate::{
+    OpKey, PartitionSlot, QueueSlot,
     meter::HashMap,
-    ops::OpKey,
     picker::Position,
     pops::CachedSpans,
-    rows::{EvictionState, Partition, PartitionSlot, Queue, QueueSlot, shrink},
+    rows::{EvictionState, Partition, Queue, shrink},
 };
 
 /// A window buffer releases its messages early when it has this many.

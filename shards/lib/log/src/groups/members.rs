@@ -14,11 +14,7 @@ use queen_model::{
 };
 
 use super::facades::Facades;
-use crate::{
-    core::Core,
-    meter::HashMap,
-    ops::{Feature, OpKey, StepResult},
-};
+use crate::{Core, Feature, OpKey, StepResult, meter::HashMap};
 
 /// The age at which the store is asked again, and at which operations wait for its answer.
 pub(crate) const REFRESH_US: u64 = 1_000_000;

@@ -9,11 +9,7 @@ use queen_model::{
     store::{Admin, Work},
 };
 
-use crate::{
-    core::Core,
-    ops::{Feature, Job},
-    rows::GroupSlot,
-};
+use crate::{Core, Feature, GroupSlot, Job};
 
 impl<F: Feature> Core<F> {
     /// Notes the groups of a pop, once for each.

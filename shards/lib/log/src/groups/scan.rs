@@ -11,12 +11,7 @@ use queen_model::{
 };
 
 use super::{CursorState, Unread};
-use crate::{
-    core::Core,
-    ops::{Feature, Job, OpKey, Wait},
-    pops::PopOp,
-    rows::{GroupSlot, PartitionSlot, QueueSlot},
-};
+use crate::{Core, Feature, GroupSlot, Job, OpKey, PartitionSlot, QueueSlot, Wait, pops::PopOp};
 
 /// Maximum number of rows per page. Processing one takes about a millisecond.
 pub(crate) const PAGE_ROWS: u32 = 1000;

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, ops::Bound};
 
-use crate::{meter::tick, rows::PartitionSlot};
+use crate::{PartitionSlot, meter::tick};
 
 /// One refresh reads this many of a group's delayed cursors again.
 const DELAYED_PER_REFRESH: usize = 8;

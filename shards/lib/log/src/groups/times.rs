@@ -1,7 +1,7 @@
 //! What the store's time does to groups: candidates become ready, and a clock that was set back shortens leases.
 
 use super::{CursorState, Group};
-use crate::{core::Core, ops::Feature, picker::Position, rows::GroupSlot};
+use crate::{Core, Feature, GroupSlot, picker::Position};
 
 /// All leases are checked when the store's clock was set back by more than this. The normal drift between two clocks is
 /// smaller.

@@ -3,10 +3,7 @@
 use std::collections::VecDeque;
 
 use super::Group;
-use crate::{
-    ops::{Kind, OpKey, Operations},
-    rows::PartitionSlot,
-};
+use crate::{Kind, OpKey, Operations, PartitionSlot};
 
 impl Group {
     /// Wakes one pop that waits for a partition, which has messages for the group now.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::OpKey;
-use crate::{groups::Group, rows::GroupSlot};
+use crate::{GroupSlot, groups::Group};
 
 /// The times at which the log has to act. Those of operations are on the monotonic clock.
 #[derive(Debug, Default)]

@@ -19,11 +19,12 @@ use queen_model::{
 
 use super::Kind;
 use crate::{
+    GroupSlot, PartitionSlot,
     appends::{Originals, Probe},
     meter::{HashMap, HashSet},
     pops::{PopOp, Progress},
     reads::PacedLoads,
-    rows::{GroupSlot, PartitionSlot, Table},
+    rows::Table,
     writes::{Class, Row},
 };
 

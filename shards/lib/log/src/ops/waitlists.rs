@@ -4,9 +4,10 @@ use std::mem;
 
 use super::{OpKey, Operations};
 use crate::{
+    PartitionSlot, QueueSlot,
     meter::HashMap,
     pops::{StoredFirstPops, Turns},
-    rows::{PartitionSlot, QueueSlot, shrink},
+    rows::shrink,
 };
 
 /// How long after a failure of the store a waiting pop is retried, even if nothing reported that the store is back: it

@@ -12,11 +12,11 @@ use queen_model::{
 };
 
 use crate::{
+    Core, Event, Feature, Kind, OpKey, PartitionSlot, Wait,
     appends::BatchState,
-    core::Core,
     meter::tick,
-    ops::{Event, Feature, Kind, OpKey, PartState, Wait},
-    rows::{Arrival, PartitionSlot, ReadFor},
+    ops::PartState,
+    rows::{Arrival, ReadFor},
     writes::{AppendPlan, MessagePlan, PartPlan},
 };
 

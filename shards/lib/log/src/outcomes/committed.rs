@@ -9,12 +9,11 @@ use queen_model::{
 };
 
 use crate::{
-    core::Core,
+    Core, Event, Feature, GroupSlot, Kind, OpKey, PartitionSlot, Wait,
     groups::CursorState,
-    ops::{AckState, Event, Feature, Kind, Op, OpKey, Wait},
+    ops::{AckState, Op},
     picker::Position,
     pops::Progress,
-    rows::{GroupSlot, PartitionSlot},
     writes::{CursorPlan, Plan, PopPlan, Route, RunPlan, WritePurpose},
 };
 

@@ -10,11 +10,7 @@ use queen_model::{
     store::StoreFailure,
 };
 
-use crate::{
-    core::Core,
-    ops::{Feature, Kind, OpKey},
-    pops::FirstRead,
-};
+use crate::{Core, Feature, Kind, OpKey, pops::FirstRead};
 
 /// How long after the end of its wait a pop may still be read. The published clients give it 5 seconds.
 const POP_OVERTIME_US: u64 = 4_000_000;

@@ -8,11 +8,7 @@ use queen_model::{
     store::{AdminOutcome, Done, JobId, Load, Loaded, StoreFailure},
 };
 
-use crate::{
-    core::Core,
-    ops::{CursorUse, Event, Feature, Job, Kind, OpKey, Wait},
-    pops::FirstRead,
-};
+use crate::{Core, Event, Feature, Job, Kind, OpKey, Wait, ops::CursorUse, pops::FirstRead};
 
 impl<F: Feature> Core<F> {
     /// Processes the outcome of a job of the core's own.

@@ -2,11 +2,7 @@
 
 use queen_coop as coop;
 
-use crate::{
-    core::Core,
-    meter::tick,
-    ops::{Event, Feature, Kind, OpKey},
-};
+use crate::{Core, Event, Feature, Kind, OpKey, meter::tick};
 
 const EVENTS_KEPT: usize = 32;
 

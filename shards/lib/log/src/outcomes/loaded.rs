@@ -12,13 +12,12 @@ use queen_model::{
 };
 
 use crate::{
-    News,
+    Core, Event, Feature, GroupSlot, Kind, News, OpKey, PartitionSlot, QueueSlot, Wait,
     appends::{ProduceOp, Sender},
-    core::Core,
     groups::CursorState,
-    ops::{Awaited, Event, Feature, Kind, OpKey, Wait},
+    ops::Awaited,
     reads::segment_at,
-    rows::{GroupSlot, PartitionSlot, QueueSlot, newest_below},
+    rows::newest_below,
 };
 
 impl<F: Feature> Core<F> {

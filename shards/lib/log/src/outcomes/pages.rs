@@ -8,10 +8,8 @@ use queen_model::{
 };
 
 use crate::{
-    core::Core,
+    Core, Feature, GroupSlot, OpKey, Wait,
     groups::{CursorState, PAGE_ROWS},
-    ops::{Feature, OpKey, Wait},
-    rows::GroupSlot,
 };
 
 const NO_ROOM: &str = "the partitions of the topics in use do not fit into memory; raise QUEEN_LOG_CACHE_BYTES";

@@ -13,11 +13,9 @@ use queen_model::{
 };
 
 use crate::{
+    Core, Feature, PartitionSlot, Wait,
     appends::dedup,
-    core::Core,
-    ops::{Feature, Wait},
     reads::{Chunk, DamagedSegment, limit_for},
-    rows::PartitionSlot,
 };
 
 /// A segment, and the hashes of its messages' ids.

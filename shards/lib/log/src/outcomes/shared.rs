@@ -3,11 +3,10 @@
 use queen_model::{spans::Hold, store::StoreFailure};
 
 use crate::{
-    core::Core,
+    Core, CursorKey, Event, Feature, OpKey, Wait,
     meter::HashSet,
-    ops::{Awaited, CursorUse, Event, Feature, OpKey, Wait},
+    ops::{Awaited, CursorUse},
     pops::{Joiner, SharedWrite},
-    rows::CursorKey,
     writes::CursorPlan,
 };
 

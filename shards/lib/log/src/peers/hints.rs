@@ -6,11 +6,7 @@ use std::{collections::HashSet, hash::Hash, sync::Arc};
 
 use queen_ids::TenantId;
 
-use crate::{
-    core::Core,
-    ops::{Awaited, Feature},
-    rows::{PartitionSlot, QueueSlot, ReadFor},
-};
+use crate::{Core, Feature, PartitionSlot, QueueSlot, ops::Awaited, rows::ReadFor};
 
 /// One hint has the cursors of at most this many groups read. For more, it starts a refresh.
 const GROUPS_MAX: usize = 8;

@@ -7,11 +7,7 @@ use std::collections::BTreeMap;
 
 use queen_model::store::{ChangedPartition, Load};
 
-use crate::{
-    core::Core,
-    ops::{Event, Feature},
-    rows::{PartitionSlot, QueueSlot, newest_below},
-};
+use crate::{Core, Event, Feature, PartitionSlot, QueueSlot, rows::newest_below};
 
 /// The highest end that was reported for each partition during its appends.
 #[derive(Debug, Default)]

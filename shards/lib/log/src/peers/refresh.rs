@@ -14,12 +14,7 @@ use queen_model::{
     store::{Load, Loaded, Work},
 };
 
-use crate::{
-    core::Core,
-    groups::Unread,
-    ops::{Event, Feature, Job, OpKey},
-    rows::{GroupSlot, QueueSlot},
-};
+use crate::{Core, Event, Feature, GroupSlot, Job, OpKey, QueueSlot, groups::Unread};
 
 /// Maximum number of cursors that one refresh reads again.
 pub(crate) const CURSORS_MAX: usize = 100;

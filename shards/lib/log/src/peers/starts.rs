@@ -8,11 +8,7 @@ use queen_model::{
     store::{ChangedStart, JobId, Load},
 };
 
-use crate::{
-    core::Core,
-    ops::{Feature, Job},
-    rows::{PartitionSlot, QueueSlot},
-};
+use crate::{Core, Feature, Job, PartitionSlot, QueueSlot};
 
 /// The starts that became known while rows of partitions were being read. Those rows may have older ones, and nothing
 /// would report the new ones again.

@@ -20,13 +20,13 @@ use queen_model::{
 
 use super::{AckSearch, AckTarget, Joiner, Retries, SharedAcks};
 use crate::{
-    core::Core,
+    Core, CursorKey, Feature, GroupSlot, OpKey, PartitionSlot, StepResult, Wait,
     groups::CursorState,
     meter::{HashMap, tick},
-    ops::{AckGroup, AckOp, AckState, Feature, OpKey, RequeueCause, RequeueOp, StepResult, Wait},
+    ops::{AckGroup, AckOp, AckState, RequeueCause, RequeueOp},
     picker::{CursorUpdate, Limits, Position, apply_acks},
     reads::segment_at,
-    rows::{CursorKey, GroupSlot, PartitionSlot, ReadFor},
+    rows::ReadFor,
     writes::WritePurpose,
 };
 

@@ -9,10 +9,7 @@ use queen_model::{
     store::StoreFailure,
 };
 
-use crate::{
-    core::Core,
-    ops::{AckOp, Feature, Kind, OpKey},
-};
+use crate::{Core, Feature, Kind, OpKey, ops::AckOp};
 
 /// How long a client waits for retries, and the pause between them.
 const CLIENT_WAIT_US: u64 = 4_000_000;

@@ -18,13 +18,12 @@ use queen_model::{
 };
 
 use crate::{
+    Core, Feature, OpKey, PartitionSlot,
     appends::Lookup,
-    core::Core,
     meter::{HashMap, tick},
-    ops::{Feature, OpKey},
     picker::{Ledger, Position},
     reads::segments_from,
-    rows::{CachedSegment, Partition, PartitionSlot},
+    rows::{CachedSegment, Partition},
 };
 
 /// Acks find messages that are up to this old, even if the queue's deduplication window is shorter.

@@ -13,11 +13,9 @@ use queen_model::{
 
 use super::{Progress, renewal, shared::pick::Picks};
 use crate::{
-    core::Core,
+    Core, Feature, GroupSlot, Kind, OpKey, PartitionSlot,
     groups::CursorState,
-    ops::{Feature, Kind, OpKey},
     picker::Position,
-    rows::{GroupSlot, PartitionSlot},
     writes::{Class, PopPlan, RunPlan, WritePurpose},
 };
 

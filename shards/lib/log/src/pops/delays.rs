@@ -11,12 +11,10 @@ use queen_model::{
 
 use super::{AckTarget, CursorRef};
 use crate::{
-    core::Core,
+    Core, Feature, GroupSlot, OpKey, PartitionSlot,
     groups::CursorState,
-    ops::{Feature, OpKey},
     picker::{self, CursorUpdate, Retried},
     reads::segment_at,
-    rows::{GroupSlot, PartitionSlot},
 };
 
 /// A group looks this often whether compaction has removed a delayed message, and at one partition per step at most.

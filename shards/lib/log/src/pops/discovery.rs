@@ -21,12 +21,7 @@ use queen_model::{
 };
 
 use super::{FirstRead, PopOp, listings::Listing};
-use crate::{
-    core::Core,
-    meter::HashMap,
-    ops::{Feature, Op, OpKey, StepResult},
-    rows::{GroupSlot, QueueSlot},
-};
+use crate::{Core, Feature, GroupSlot, OpKey, QueueSlot, StepResult, meter::HashMap, ops::Op};
 
 /// The pause of a waiting pop that has found nothing in several pages.
 const POLL_US: u64 = 1_000_000;

@@ -12,11 +12,7 @@ use queen_model::{
 };
 
 use super::SpanExtension;
-use crate::{
-    core::Core,
-    groups::CursorState,
-    ops::{Feature, Job, Kind, OpKey, StepResult},
-};
+use crate::{Core, Feature, Job, Kind, OpKey, StepResult, groups::CursorState};
 
 impl<F: Feature> Core<F> {
     /// Has the store extend a lease, or continues without it if all of the lease is known to be in spans.

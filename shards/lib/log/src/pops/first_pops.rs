@@ -12,11 +12,7 @@ use queen_model::{
 };
 
 use super::PopOp;
-use crate::{
-    core::Core,
-    meter::HashMap,
-    ops::{Feature, Kind, OpKey, Wait},
-};
+use crate::{Core, Feature, Kind, OpKey, Wait, meter::HashMap};
 
 /// For how long a first pop counts as stored. Its group may be deleted at another broker.
 pub(super) const TRUSTED_US: u64 = 60_000_000;

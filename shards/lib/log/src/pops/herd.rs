@@ -5,11 +5,7 @@
 use std::collections::VecDeque;
 
 use super::FirstRead;
-use crate::{
-    core::Core,
-    ops::{Feature, Kind, OpKey},
-    writes::Class,
-};
+use crate::{Core, Feature, Kind, OpKey, writes::Class};
 
 /// The next step begins after this time, even if an operation of the last one still waits for the store.
 const STEP_MAX_US: u64 = 10_000;

@@ -9,10 +9,7 @@ use queen_ids::TenantId;
 use queen_model::{id::QueueId, row::QueueRow, store::JobId};
 
 use super::discovery::{Page, Selection};
-use crate::{
-    meter::HashMap,
-    rows::{GroupSlot, QueueSlot},
-};
+use crate::{GroupSlot, QueueSlot, meter::HashMap};
 
 /// After this many new entries, all are forgotten. The size of listings follows that of the cached groups.
 const ADDED_MAX: usize = 4096;

@@ -5,11 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{
-    core::Core,
-    ops::{Feature, OpKey, Wait},
-    rows::{CursorKey, GroupSlot},
-};
+use crate::{Core, CursorKey, Feature, GroupSlot, OpKey, Wait};
 
 #[derive(Debug, Default)]
 pub(crate) struct MovingCursors {

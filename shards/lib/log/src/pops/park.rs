@@ -5,11 +5,7 @@ use std::mem;
 use queen_model::request::{Answer, Scope};
 
 use super::{FirstRead, PopOp, discovery::Discovery};
-use crate::{
-    core::Core,
-    ops::{Feature, OpKey, StepResult},
-    rows::{CursorKey, GroupSlot},
-};
+use crate::{Core, CursorKey, Feature, GroupSlot, OpKey, StepResult};
 
 impl<F: Feature> Core<F> {
     /// Whether a pop with less than a full batch waits for more messages.

@@ -9,13 +9,7 @@ use queen_model::{
 };
 
 use super::CursorRef;
-use crate::{
-    core::Core,
-    ops::{Feature, OpKey, Wait},
-    picker::Position,
-    rows::{CursorKey, GroupSlot, PartitionSlot},
-    writes::WritePurpose,
-};
+use crate::{Core, CursorKey, Feature, GroupSlot, OpKey, PartitionSlot, Wait, picker::Position, writes::WritePurpose};
 
 impl<F: Feature> Core<F> {
     /// Moves a group's cursor past a batch that cannot be read, and leaves one dead letter that says why. The pop waits for that.

@@ -20,12 +20,11 @@ use super::{
     targets::Targets,
 };
 use crate::{
-    core::Core,
+    Core, CursorKey, Feature, GroupSlot, OpKey, PartitionSlot, StepResult,
     groups::{Availability, CursorState},
-    ops::{Feature, OpKey, StepResult},
     picker::{Limits, Verdict},
     reads::{Obstacle, ReadRange, Taken},
-    rows::{CursorKey, GroupSlot, PartitionSlot, ReadFor},
+    rows::ReadFor,
 };
 
 /// The result of checking a candidate.

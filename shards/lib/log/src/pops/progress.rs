@@ -8,7 +8,7 @@ use queen_model::{
 };
 
 use super::{discovery::Discovery, first_pops::Earlier};
-use crate::rows::GroupSlot;
+use crate::GroupSlot;
 
 /// The state of a pop.
 #[derive(Debug)]

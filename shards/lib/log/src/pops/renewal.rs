@@ -16,13 +16,7 @@ use queen_model::{
 };
 
 use super::{AckWrite, CursorRef, kept};
-use crate::{
-    core::Core,
-    meter::tick,
-    ops::{Feature, Kind, OpKey, StepResult, Wait},
-    picker::Position,
-    writes::WritePurpose,
-};
+use crate::{Core, Feature, Kind, OpKey, StepResult, Wait, meter::tick, picker::Position, writes::WritePurpose};
 
 /// These bytes of an id, which are random otherwise, mark a lease that renews. The next has its number of partitions.
 const MARK: [u8; 3] = [0xac, 0x4e, 0xd0];

@@ -14,11 +14,10 @@ use super::{
     first_pops::{Earlier, TRUSTED_US, TRUSTED_WITHOUT_QUEUE_US},
 };
 use crate::{
-    core::Core,
+    Core, Feature, GroupSlot, OpKey, PartitionSlot, QueueSlot, Resolution, Wait,
     groups::{CursorState, Scan},
-    ops::{Feature, OpKey, Wait},
     picker::Position,
-    rows::{GroupSlot, PartitionSlot, QueueSlot, ReadFor, Resolution},
+    rows::ReadFor,
     writes::WritePurpose,
 };
 

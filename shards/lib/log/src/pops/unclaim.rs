@@ -8,9 +8,8 @@ use queen_model::spans::Span;
 
 use super::Joiner;
 use crate::{
-    core::Core,
+    Core, Feature, OpKey,
     groups::CursorState,
-    ops::{Feature, OpKey},
     picker::Position,
     writes::{PopPlan, RunPlan, WritePurpose},
 };

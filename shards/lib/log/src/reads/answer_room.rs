@@ -5,11 +5,7 @@
 
 use queen_model::request::{Answer, Failure, SMALL_ANSWER_BYTES};
 
-use crate::{
-    core::Core,
-    meter::HashMap,
-    ops::{Feature, Kind, OpKey, Operations, StepResult},
-};
+use crate::{Core, Feature, Kind, OpKey, Operations, StepResult, meter::HashMap};
 
 /// The pause before an operation looks for room again, and for how long it does.
 const RETRY_US: u64 = 10_000;

@@ -8,11 +8,7 @@ use queen_model::{
     store::{JobId, Load},
 };
 
-use crate::{
-    core::Core,
-    meter::HashMap,
-    ops::{Feature, OpKey, StepResult},
-};
+use crate::{Core, Feature, OpKey, StepResult, meter::HashMap};
 
 /// A load that has failed is not made again for this long.
 const RETRY_US: u64 = 1_000_000;

@@ -23,11 +23,7 @@ use queen_model::{
 };
 
 use super::{LOAD_BYTES, segments_from};
-use crate::{
-    core::Core,
-    ops::{Feature, OpKey, StepResult},
-    rows::{PartitionSlot, ReadFor, Resolution},
-};
+use crate::{Core, Feature, OpKey, PartitionSlot, Resolution, StepResult, rows::ReadFor};
 
 /// One request has at most this many partitions read or converted at a time.
 const LOADS_MAX: u32 = 16;

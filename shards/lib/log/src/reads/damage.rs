@@ -11,13 +11,7 @@ use queen_model::{
     segment::SegmentError,
 };
 
-use crate::{
-    core::Core,
-    groups::CursorState,
-    meter::HashMap,
-    ops::Feature,
-    rows::{Cache, GroupSlot, PartitionSlot},
-};
+use crate::{Core, Feature, GroupSlot, PartitionSlot, groups::CursorState, meter::HashMap, rows::Cache};
 
 /// How long until a segment that readers still ask for is reported again.
 const REPEAT_US: u64 = 60_000_000;

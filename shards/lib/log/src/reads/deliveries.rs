@@ -6,11 +6,7 @@ use std::{mem, ops::Range};
 
 use queen_model::{kafka::request::ConsumerState, options::SLA, request::Slice, segment::Format};
 
-use crate::{
-    core::Core,
-    ops::Feature,
-    rows::{Arrival, GroupSlot, PartitionSlot},
-};
+use crate::{Core, Feature, GroupSlot, PartitionSlot, rows::Arrival};
 
 impl<F: Feature> Core<F> {
     /// Measures the delivery of consecutive messages of one segment. `first_counted` is given how long some have waited,

@@ -6,9 +6,9 @@ use queen_model::request::{Answer, FetchError, Fetched};
 
 use super::{Obstacle, ReadRange, Taken};
 use crate::{
-    core::Core,
-    ops::{Awaited, Feature, FetchOp, OpKey, StepResult},
-    rows::{Partition, ReadFor, Resolution},
+    Core, Feature, OpKey, Resolution, StepResult,
+    ops::{Awaited, FetchOp},
+    rows::{Partition, ReadFor},
 };
 
 impl<F: Feature> Core<F> {

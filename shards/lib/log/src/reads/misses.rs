@@ -6,7 +6,7 @@ use queen_model::{
     row::QueueRow,
 };
 
-use crate::{core::Core, meter::tick, ops::Feature};
+use crate::{Core, Feature, meter::tick};
 
 impl<F: Feature> Core<F> {
     /// Counts the jumps of a job as missed. The cache must not have its outcome yet. `seek` is that, unless messages were removed.

@@ -7,11 +7,7 @@
 use queen_model::store::Load;
 
 use super::LOAD_BYTES;
-use crate::{
-    core::Core,
-    meter::HashSet,
-    ops::{Feature, OpKey},
-};
+use crate::{Core, Feature, OpKey, meter::HashSet};
 
 /// The first loads of an operation may take this part of the cache together, if they have their usual size.
 const CACHE_PARTS: usize = 4;

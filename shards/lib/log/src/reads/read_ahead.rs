@@ -16,7 +16,7 @@ use queen_model::{
 };
 
 use super::LOAD_BYTES;
-use crate::{core::Core, ops::Feature, rows::PartitionSlot};
+use crate::{Core, Feature, PartitionSlot};
 
 /// A stream is extended while it has less than this in loads that its reader has not got through.
 const WINDOW_BYTES: usize = 2 * LOAD_BYTES as usize;

@@ -6,11 +6,7 @@ use std::sync::Arc;
 use queen_model::{request::Slice, segment::Format, store::Load};
 
 use super::segments_from;
-use crate::{
-    core::Core,
-    ops::{Feature, OpKey},
-    rows::{GroupSlot, PartitionSlot},
-};
+use crate::{Core, Feature, GroupSlot, OpKey, PartitionSlot};
 
 /// Size in bytes of the stored segments that one request reads.
 pub(crate) const LOAD_BYTES: u32 = 1024 * 1024;

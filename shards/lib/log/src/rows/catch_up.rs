@@ -11,12 +11,7 @@ use queen_model::{
 };
 
 use super::{GroupSlot, PartitionSlot, QueueSlot};
-use crate::{
-    core::Core,
-    groups::CursorState,
-    ops::{Feature, OpKey, Wait},
-    peers::CURSORS_MAX,
-};
+use crate::{Core, Feature, OpKey, Wait, groups::CursorState, peers::CURSORS_MAX};
 
 /// What a partition is read for.
 #[derive(Clone, Copy, Debug)]

@@ -3,7 +3,7 @@
 use queen_coop as coop;
 
 use super::{PartitionSlot, QueueSlot};
-use crate::{core::Core, ops::Feature};
+use crate::{Core, Feature};
 
 /// A turn drops this many for each row of a small step.
 const PARTITIONS_PER_ROW: usize = 2;

@@ -8,11 +8,7 @@
 use queen_model::id::PartitionId;
 
 use super::{PartitionSlot, QueueSlot};
-use crate::{
-    core::Core,
-    groups::CursorState,
-    ops::{Awaited, Feature, Kind, Wait},
-};
+use crate::{Core, Feature, Kind, Wait, groups::CursorState, ops::Awaited};
 
 impl<F: Feature> Core<F> {
     /// Removes a queue and everything in it, so that its name is read again. If something in it is part of a commit,

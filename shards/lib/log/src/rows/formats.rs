@@ -12,11 +12,7 @@ use queen_model::{
 };
 
 use super::PartitionSlot;
-use crate::{
-    core::Core,
-    ops::{Feature, Job, OpKey, Wait},
-    reads::LOAD_BYTES,
-};
+use crate::{Core, Feature, Job, OpKey, Wait, reads::LOAD_BYTES};
 
 impl<F: Feature> Core<F> {
     /// Reads rows for an operation and makes it wait for them. Segments that are cached in the other format are

@@ -19,10 +19,7 @@ use queen_model::{
 };
 
 use super::{PartitionSlot, QueueSlot, restarts::LastRestart};
-use crate::{
-    core::Core,
-    ops::{Feature, Job, OpKey, Wait},
-};
+use crate::{Core, Feature, Job, OpKey, Wait};
 
 /// Maximum number of partitions in one piece of work.
 const PARTITIONS_MAX: usize = 500;

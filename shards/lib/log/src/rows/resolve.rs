@@ -11,11 +11,7 @@ use queen_model::{
 };
 
 use super::{GroupSlot, PartitionSlot, QueueSlot, ReadFor};
-use crate::{
-    core::Core,
-    groups::Group,
-    ops::{Feature, Job, OpKey, Wait},
-};
+use crate::{Core, Feature, Job, OpKey, Wait, groups::Group};
 
 /// Rounds of reading before a pop or fetch settles for what is cached.
 const READ_ROUNDS_MAX: u32 = 4;

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use queen_model::{id::QueueId, kafka::epochs::Restart, store::JobId};
 
 use super::{Partition, PartitionSlot, QueueSlot};
-use crate::{core::Core, ops::Feature};
+use crate::{Core, Feature};
 
 /// The last restart of the store.
 #[derive(Debug, Default)]

@@ -22,11 +22,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::tags::{Digests, Known};
 use crate::{
-    core::Core,
-    groups::PAGE_ROWS,
-    meter::HashMap,
-    ops::{Feature, OpKey, StepResult, Wait},
-    rows::{Cache, PartitionSlot, QueueSlot, Resolution},
+    Core, Feature, OpKey, PartitionSlot, QueueSlot, Resolution, StepResult, Wait, groups::PAGE_ROWS, meter::HashMap,
+    rows::Cache,
 };
 
 /// The partition that a ranked queue gets if it has none. Pushes that name no partition go there too.

@@ -4,7 +4,7 @@ use std::{mem, sync::Arc};
 
 use queen_model::row::PartitionRow;
 
-use crate::{core::Core, groups::PAGE_ROWS, ops::Feature, rows::QueueSlot};
+use crate::{Core, Feature, QueueSlot, groups::PAGE_ROWS};
 
 impl<F: Feature> Core<F> {
     /// Drops views that nobody uses while all take too much. Returns whether they fit.

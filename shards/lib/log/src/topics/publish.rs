@@ -9,8 +9,8 @@ use queen_model::{
 
 use super::{HEAD_BYTES, TopicOp, Topics, is_ranked};
 use crate::{
-    ops::{OpKey, Operations},
-    rows::{Cache, Partition, QueueSlot},
+    OpKey, Operations, QueueSlot,
+    rows::{Cache, Partition},
 };
 
 impl Topics {

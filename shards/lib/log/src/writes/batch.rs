@@ -14,13 +14,11 @@ use queen_model::{
 };
 
 use crate::{
+    Core, CursorKey, Feature, GroupSlot, Job, OpKey, PartitionSlot,
     appends::{AppendBody, InflightAppend, SegmentTransactions, dedup},
-    core::Core,
     meter::HashMap,
-    ops::{Feature, Job, OpKey},
     picker::{Ledger, Position},
     pops::{Joiner, SharedWrite},
-    rows::{CursorKey, GroupSlot, PartitionSlot},
 };
 
 /// Pushes join a segment until it has this size in bytes. A single push is never split.

@@ -22,11 +22,7 @@ use super::{
     AppendPlan, Class, CursorPlan, Pacing, Plan, PopPlan, Route, WritePurpose,
     direct::{BatchKey, DirectBatches},
 };
-use crate::{
-    meter::HashMap,
-    pops::SharedWrite,
-    rows::{CursorKey, GroupSlot, PartitionSlot},
-};
+use crate::{CursorKey, GroupSlot, PartitionSlot, meter::HashMap, pops::SharedWrite};
 
 /// Writes join a batch until it has this size in bytes, or this number of rows.
 const BATCH_BYTES: usize = 8 * 1024 * 1024;

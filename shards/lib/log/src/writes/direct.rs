@@ -12,12 +12,7 @@ use std::{collections::BTreeMap, mem};
 use queen_model::{id::QueueId, store::JobId};
 
 use super::{AppendPlan, Plan};
-use crate::{
-    core::Core,
-    meter::HashMap,
-    ops::{Feature, OpKey},
-    rows::PartitionSlot,
-};
+use crate::{Core, Feature, OpKey, PartitionSlot, meter::HashMap};
 
 /// A batch is due at this age or size.
 pub(crate) const GATHER_US: u64 = 10_000;

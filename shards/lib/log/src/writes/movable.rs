@@ -8,11 +8,9 @@ use queen_model::{id::offset_of_message_id, kafka::transactions::Visibility, seg
 
 use super::{AppendPlan, MessagePlan};
 use crate::{
+    Core, Feature, OpKey, PartitionSlot,
     appends::{AppendBody, ProducerState},
-    core::Core,
     meter::tick,
-    ops::{Feature, OpKey},
-    rows::PartitionSlot,
 };
 
 impl<F: Feature> Core<F> {

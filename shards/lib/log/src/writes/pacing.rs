@@ -5,7 +5,7 @@
 
 use queen_model::{bundle::Bundle, small_write, store::Work};
 
-use crate::ops::Kind;
+use crate::Kind;
 
 /// The bounds of a step in rows.
 const ROWS_MIN: usize = 32;

@@ -16,12 +16,7 @@ use std::{
 };
 
 use super::{Route, direct::GATHER_US};
-use crate::{
-    News,
-    core::Core,
-    ops::{Feature, OpKey, Operations, Wait},
-    rows::{GroupSlot, PartitionSlot},
-};
+use crate::{Core, Feature, GroupSlot, News, OpKey, Operations, PartitionSlot, Wait};
 
 /// A first loss may only mean that the cached row was old.
 const LOSSES_TO_ASK: u8 = 2;

@@ -10,9 +10,8 @@ use queen_model::{
 };
 
 use crate::{
-    News,
+    News, OpKey, StepResult,
     features::{Core, FeatureOp, Features, op::start_admin},
-    ops::{OpKey, StepResult},
 };
 
 /// Maximum number of queues that one step changes.

@@ -12,11 +12,7 @@ use queen_model::{
 
 use self::groups::group_step_done;
 use super::{Core, FeatureOp, Features};
-use crate::{
-    News,
-    ops::{OpKey, StepResult},
-    rows::{QueueSlot, Resolution},
-};
+use crate::{News, OpKey, QueueSlot, Resolution, StepResult};
 
 impl Features {
     pub(crate) fn admin_done(&mut self, core: &mut Core, key: OpKey, done: AdminOutcome) {

@@ -14,7 +14,7 @@ use queen_model::{
 };
 
 use super::{PAGE_PARTITIONS, pages::Pages};
-use crate::{meter::HashMap, ops::OpKey};
+use crate::{OpKey, meter::HashMap};
 
 /// After a count, the store rests for this many times as long as that took, within these limits.
 const REST_FACTOR: u64 = 3;

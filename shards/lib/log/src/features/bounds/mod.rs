@@ -21,10 +21,10 @@ use queen_model::{
 use self::counts::{Begun, Bounds};
 use super::{Core, FeatureJob, FeatureOp};
 use crate::{
+    Kind, OpKey, QueueSlot, Resolution, StepResult, Wait,
     appends::PartCheck,
     meter::{HashSet, tick},
-    ops::{Kind, OpKey, PushOp, StepResult, Wait},
-    rows::{QueueSlot, Resolution},
+    ops::PushOp,
 };
 
 /// The partitions in a page of a count. Other reads wait for it.

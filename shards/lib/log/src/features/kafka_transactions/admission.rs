@@ -17,9 +17,9 @@ use queen_model::kafka::{
 
 use super::{KafkaTransactions, prefetch::prefetch_for_first_batches, rows::Access};
 use crate::{
+    OpKey, Wait,
     appends::{BatchState, ProduceOp, Sender},
     features::Core,
-    ops::{OpKey, Wait},
 };
 
 /// What a row says of a batch.

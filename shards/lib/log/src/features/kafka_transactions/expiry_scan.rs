@@ -18,9 +18,9 @@ use queen_model::{
 
 use super::{KafkaTransactions, Task, done, rows::Access};
 use crate::{
+    Kind, OpKey, StepResult, Wait,
     features::{Core, FeatureOp},
     meter::HashMap,
-    ops::{Kind, OpKey, StepResult, Wait},
     writes::Route,
 };
 

@@ -18,9 +18,9 @@ use queen_model::{
 
 use super::{Gathered, KafkaTransactions};
 use crate::{
+    Kind, OpKey, Wait,
     appends::{Markers, ProduceOp, Sender},
     features::Core,
-    ops::{Kind, OpKey, Wait},
 };
 
 /// The transactions that are being finished here.

@@ -39,10 +39,7 @@ use self::{
     rows::{Access, Rows},
 };
 use super::{Core, FeatureJob, FeatureOp, op::start_admin};
-use crate::{
-    ops::{OpKey, Operations, StepResult, Wait},
-    rows::Resolution,
-};
+use crate::{OpKey, Operations, Resolution, StepResult, Wait};
 
 /// Maximum number of ids in one job, and of jobs of one kind at the same time. What arrives meanwhile shares the next.
 const IDS_PER_JOB: usize = 256;

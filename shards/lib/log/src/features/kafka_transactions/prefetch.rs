@@ -7,7 +7,7 @@ use queen_model::kafka::{
 };
 
 use super::KafkaTransactions;
-use crate::{features::Core, ops::OpKey, rows::PartitionSlot};
+use crate::{OpKey, PartitionSlot, features::Core};
 
 /// The most partitions that one step looks at.
 const PARTITIONS_MAX: usize = 64;

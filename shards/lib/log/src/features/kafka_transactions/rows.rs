@@ -16,10 +16,7 @@ use queen_model::{
 };
 
 use super::{Gathered, KafkaTransactions, Task, answer, task};
-use crate::{
-    features::Core,
-    ops::{OpKey, Wait},
-};
+use crate::{OpKey, Wait, features::Core};
 
 /// How long after the end of a transaction its row is written, if nothing else has replaced it.
 const SAVE_DELAY_US: u64 = 100_000;

@@ -10,9 +10,8 @@ use queen_model::{
 
 use super::Retention;
 use crate::{
-    News,
+    News, OpKey, StepResult,
     features::{Core, FeatureOp, op::start_admin},
-    ops::{OpKey, StepResult},
 };
 
 impl Retention {

@@ -19,12 +19,11 @@ use super::{
     read_share_cursor,
 };
 use crate::{
+    CursorKey, GroupSlot, OpKey, Resolution,
     features::Core,
     groups::{Availability, CursorState},
     meter::tick,
-    ops::OpKey,
     picker::Settlement,
-    rows::{CursorKey, GroupSlot, Resolution},
 };
 
 /// One step has the segments of at most this many partitions read. After some such steps, a claim takes what is cached.

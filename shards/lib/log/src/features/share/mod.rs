@@ -28,11 +28,11 @@ use self::{
 };
 use super::{Core, FeatureOp};
 use crate::{
+    CursorKey, OpKey, StepResult, Wait,
     groups::CursorState,
-    ops::{OpKey, StepResult, Wait},
     picker::Limits,
     pops::{Joiner, SharedWrite},
-    rows::{CursorKey, ReadFor},
+    rows::ReadFor,
 };
 
 /// A step ends once it waits for this many rows.

@@ -13,12 +13,11 @@ use queen_model::{
 
 use super::settle::{Letters, add_letters};
 use crate::{
+    CursorKey, OpKey,
     features::Core,
     meter::tick,
-    ops::OpKey,
     picker::{Limits, Verdict},
     reads::segments_from,
-    rows::CursorKey,
 };
 
 /// One write passes at most this many stretches without records.

@@ -20,13 +20,12 @@ use super::{
     read_share_cursor,
 };
 use crate::{
+    CursorKey, OpKey, Resolution, Wait,
     features::Core,
     groups::CursorState,
     meter::tick,
-    ops::{OpKey, Wait},
     picker::{Fate, Ledger, Settlement},
     reads::segment_at,
-    rows::{CursorKey, Resolution},
 };
 
 const REJECTED: &str = "Rejected by a member of the share group";

@@ -6,12 +6,7 @@
 use std::mem;
 
 use super::{ShareOp, claim::Search};
-use crate::{
-    features::Core,
-    meter::tick,
-    ops::{Awaited, OpKey, StepResult},
-    rows::CursorKey,
-};
+use crate::{CursorKey, OpKey, StepResult, features::Core, meter::tick, ops::Awaited};
 
 /// How often a claim looks again if nothing will wake it.
 const POLL_US: u64 = 100_000;

@@ -16,7 +16,7 @@ use queen_model::{
 };
 
 use super::{Round, TimerPlan, Timers, keyless::is_missing_key};
-use crate::{features::Core, meter::HashMap, ops::OpKey, rows::Resolution};
+use crate::{OpKey, Resolution, features::Core, meter::HashMap};
 
 /// A timer that is refused this often becomes a dead letter.
 const ATTEMPTS_MAX: u32 = 5;

@@ -17,10 +17,9 @@ use queen_model::{
 
 use super::Timers;
 use crate::{
+    OpKey, Resolution,
     features::Core,
     meter::{HashMap, HashSet},
-    ops::OpKey,
-    rows::Resolution,
 };
 
 /// What a transaction does with timers.

@@ -20,9 +20,9 @@ use queen_model::{
 
 use super::contention::ContentionBackoff;
 use crate::{
+    OpKey, PartitionSlot,
     meter::tick,
-    ops::{Lock, OpKey},
-    rows::PartitionSlot,
+    ops::Lock,
     writes::{AppendPlan, CursorPlan},
 };
 

@@ -9,8 +9,8 @@ use queen_model::{
 
 use super::{Transactions, transaction::TransactionOp};
 use crate::{
+    OpKey, Wait,
     features::{Core, FeatureJob},
-    ops::{OpKey, Wait},
 };
 
 /// Maximum number of keys that one job reads, and number of such jobs at the same time.

@@ -10,9 +10,10 @@ use queen_model::{id::Uuid, transaction::TransactionRequest};
 
 use super::{Transactions, keys, transaction::TransactionOp};
 use crate::{
+    OpKey, Wait,
     features::{Core, timers::Firing},
     meter::HashSet,
-    ops::{Lock, OpKey, Wait},
+    ops::Lock,
     rows::shrink,
 };
 

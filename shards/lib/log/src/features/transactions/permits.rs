@@ -19,10 +19,7 @@ use super::{
     keys::{KeyPlan, KeyRows},
     transaction::TransactionOp,
 };
-use crate::{
-    features::Core,
-    ops::{Lock, OpKey, Wait},
-};
+use crate::{OpKey, Wait, features::Core, ops::Lock};
 
 /// How long a turn is kept, in microseconds. No commit takes that long.
 const TURN_US: i64 = 60_000_000;

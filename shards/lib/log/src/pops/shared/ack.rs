@@ -10,13 +10,13 @@ use queen_model::{
 };
 
 use crate::{
-    core::Core,
+    Core, Feature, OpKey, PartitionSlot, Wait,
     meter::tick,
-    ops::{AckGroup, AckOp, Feature, OpKey, Wait},
+    ops::{AckGroup, AckOp},
     picker::{Fate, Ledger, Limits, Settlement, severity},
     pops::{AckOrigin, AckSearch, AckTarget, CursorRef, ack::RETRIES_EXHAUSTED, renewal},
     reads::segment_at,
-    rows::{PartitionSlot, ReadFor},
+    rows::ReadFor,
 };
 
 const NOOP: AckSuccess = AckSuccess { noop: true, dead: false, conflated: None };

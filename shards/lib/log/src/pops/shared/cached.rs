@@ -3,10 +3,11 @@
 use queen_model::spans::{Spans, UNFINISHED_MAX};
 
 use crate::{
+    PartitionSlot,
     groups::{Availability, CursorState, Group},
     meter::HashMap,
     picker::{Position, spans_of_run},
-    rows::{Partition, PartitionSlot, Queue, shrink},
+    rows::{Partition, Queue, shrink},
 };
 
 /// Cursors with larger spans count as [delayed](crate::groups::timed), so that a refresh reads only a few of them again.

@@ -9,11 +9,7 @@ use queen_model::{
     store::CursorName,
 };
 
-use crate::{
-    core::Core,
-    ops::{Feature, OpKey, RequeueCause, StepResult},
-    pops::CursorRef,
-};
+use crate::{Core, Feature, OpKey, StepResult, ops::RequeueCause, pops::CursorRef};
 
 /// The state of an extension in spans.
 #[derive(Debug)]

@@ -9,14 +9,12 @@ use queen_model::{
 };
 
 use crate::{
-    core::Core,
+    Core, CursorKey, Feature, OpKey,
     groups::CursorState,
     meter::tick,
-    ops::{Feature, OpKey},
     picker::{Ledger, Limits, Settlement, Verdict},
     pops::{Joiner, delays::RECHECK_US},
     reads::{Obstacle, ReadRange, Taken, segments_from},
-    rows::CursorKey,
 };
 
 /// A pop gives up at most this many messages in one write.

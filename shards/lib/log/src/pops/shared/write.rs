@@ -6,11 +6,7 @@
 use queen_model::{request::Acked, row::DeadLetter};
 
 use crate::{
-    core::Core,
-    groups::CursorState,
-    ops::{Feature, OpKey, Wait},
-    picker::Ledger,
-    rows::{CursorKey, GroupSlot, PartitionSlot},
+    Core, CursorKey, Feature, GroupSlot, OpKey, PartitionSlot, Wait, groups::CursorState, picker::Ledger,
     writes::WritePurpose,
 };
 

@@ -4,12 +4,7 @@ use std::collections::VecDeque;
 
 use queen_model::request::{Answer, Failure};
 
-use crate::{
-    core::Core,
-    meter::HashMap,
-    ops::{Feature, Kind, OpKey, Operations},
-    rows::RowMemory,
-};
+use crate::{Core, Feature, Kind, OpKey, Operations, meter::HashMap, rows::RowMemory};
 
 /// A request that names at most this many partitions never waits.
 const NARROW: usize = 4;

@@ -16,9 +16,9 @@ use queen_model::{id::PartitionId, store::JobId};
 
 use super::{CURSOR_BYTES, PARTITION_BYTES, Total};
 use crate::{
-    core::Core,
+    Core, Feature, OpKey,
     meter::HashSet,
-    ops::{Awaited, Feature, OpKey},
+    ops::Awaited,
     rows::{EvictionState, GroupSlot, PartitionSlot, QueueSlot},
 };
 

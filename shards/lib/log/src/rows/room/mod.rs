@@ -10,11 +10,7 @@ use queen_model::{kafka::producers::Producers, store::JobId};
 
 use self::{admission::Admission, eviction::Clock};
 use super::{GroupSlot, PartitionSlot, QueueSlot};
-use crate::{
-    core::Core,
-    groups::PAGE_ROWS,
-    ops::{Feature, OpKey, Operations},
-};
+use crate::{Core, Feature, OpKey, Operations, groups::PAGE_ROWS};
 
 /// The sizes of rows without their names, with their places in tables and indexes. That of a partition includes the
 /// first nodes for its segments and transaction ids.

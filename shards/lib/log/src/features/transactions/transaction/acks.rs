@@ -6,8 +6,8 @@ use queen_model::{id::LeaseId, store::Load, transaction::Rollback};
 
 use super::{TransactionOp, Writes};
 use crate::{
+    OpKey,
     features::Core,
-    ops::OpKey,
     picker::{Ledger, Position},
     pops::{AckDecision, AckOrigin, AckWrite, CursorRef, SharedAcks, kept},
     writes::{CursorPlan, WritePurpose},

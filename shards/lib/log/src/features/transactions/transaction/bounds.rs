@@ -6,12 +6,11 @@ use queen_model::{bound::PlannedAcks, store::Load};
 
 use super::{TransactionOp, Writes};
 use crate::{
+    OpKey, QueueSlot, StepResult,
     features::{
         Core,
         bounds::{Verdict, bound_of, counts::Bounds, refuse_as_full},
     },
-    ops::{OpKey, StepResult},
-    rows::QueueSlot,
 };
 
 /// The most cursors in a queue whose acks are taken into account. Each costs the store a read.

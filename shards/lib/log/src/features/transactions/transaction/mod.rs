@@ -34,6 +34,7 @@ use super::{
     keys::{self, KeyPlan, KeyRows},
 };
 use crate::{
+    OpKey, Operations, PartitionSlot, Resolution, StepResult, Wait,
     appends::PartCheck,
     features::{
         Core, FeatureOp,
@@ -41,9 +42,8 @@ use crate::{
         timers::{Firing, TimerPlan, ops::decide_timer_ops},
     },
     meter::HashMap,
-    ops::{AckOp, Lock, OpKey, Operations, StepResult, Wait},
+    ops::{AckOp, Lock},
     pops::{AckWrite, CursorRef},
-    rows::{PartitionSlot, Resolution},
     writes::{AppendPlan, PartPlan, Route, WritePurpose},
 };
 

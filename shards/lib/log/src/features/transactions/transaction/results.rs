@@ -11,6 +11,7 @@ use queen_model::{
 
 use super::{Partial, TransactionOp, Writes, duplicates};
 use crate::{
+    OpKey, Resolution, StepResult,
     features::{
         Core,
         timers::{TimerPlan, ops::read_timers},
@@ -20,8 +21,6 @@ use crate::{
         },
     },
     meter::HashMap,
-    ops::{OpKey, StepResult},
-    rows::Resolution,
 };
 
 /// Maximum size in bytes of the values that reads of several keys return in one transaction.

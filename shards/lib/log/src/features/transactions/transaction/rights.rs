@@ -12,9 +12,9 @@ use queen_model::{
 
 use super::TransactionOp;
 use crate::{
+    OpKey, StepResult,
     features::Core,
     meter::{HashSet, tick},
-    ops::{OpKey, StepResult},
     rights::required_queues,
 };
 

@@ -14,14 +14,13 @@ use queen_model::{
 
 use super::{TransactionOp, Writes};
 use crate::{
+    OpKey, Resolution,
     features::Core,
     groups::CursorState,
     meter::tick,
-    ops::OpKey,
     picker::Position,
     pops::{AckSearch, AckTarget, AckWrite, CursorRef, kept},
     reads::segments_from,
-    rows::Resolution,
 };
 
 /// What is known of the messages that a cycle has consumed. Their segments may not fit into the cache together.
