@@ -48,6 +48,12 @@ mod writes;
 
 use queen_model::{placement::PlacementRule, request::Start};
 
+use self::{
+    core::Core,
+    ops::{Event, Feature, Job, Kind, Operations, StepResult, Wait},
+    rows::{CursorKey, GroupSlot, PartitionSlot, QueueSlot, Resolution},
+};
+
 pub use self::{
     api::{Log, figures::Usage},
     ops::operations::OpKey,
@@ -58,12 +64,6 @@ pub use self::{
 };
 
 // What nearly every module needs.
-use self::{
-    core::Core,
-    ops::{Event, Feature, Job, Kind, Operations, StepResult, Wait},
-    rows::{CursorKey, GroupSlot, PartitionSlot, QueueSlot, Resolution},
-};
-
 /// Configuration of a [`Log`].
 #[derive(Clone, Copy, Debug)]
 pub struct LogConfig {

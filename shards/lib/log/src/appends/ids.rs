@@ -75,19 +75,17 @@ impl<F: Feature> Core<F> {
     ) -> Lookup {
         let partition = &self.cache[key];
         let segment_at = |from| crate::reads::read_ahead::segment_at(partition.id, from);
+        let look_at = |offset, since_us| match partition.segment(offset).map(|cached| &cached.segment) {
+            Some(segment) if !segment.has_id(offset, id, partition.number) => None,
+            Some(segment) => at_if_within(segment, offset, since_us, &counts),
+            None => (!self.is_absent(op, &segment_at(offset))).then(|| Lookup::Need(segment_at(offset))),
+        };
         if let Some(offset) = std::str::from_utf8(id).ok().and_then(|id| offset_of_message_id(id, partition.number))
             && (partition.log_start..partition.next).contains(&offset)
         {
             // It may be a message id. Messages that are identified by it are in no index.
-            match partition.segment(offset) {
-                Some(cached) if cached.segment.has_id(offset, id, partition.number) => {
-                    if let Some(found) = at_if_within(&cached.segment, offset, since_us, &counts) {
-                        return found;
-                    }
-                }
-                Some(_) => {}
-                None if self.is_absent(op, &segment_at(offset)) || partition.is_withheld(offset) => {}
-                None => return Lookup::Need(segment_at(offset)),
+            if let Some(found) = look_at(offset, since_us).filter(|_| !partition.is_withheld(offset)) {
+                return found;
             }
         }
         let hash = hash_of_id(id);
@@ -97,20 +95,9 @@ impl<F: Feature> Core<F> {
         let probe = self.probe(op, key).filter(|probe| probe.below >= index.from());
         let probed = probe.map(|probe| probe.hits.iter()).unwrap_or_default();
         let probed = probed.filter(|hit| hit.0 == hash).map(|hit| hit.1);
-        for offset in index.find(hash).chain(probed) {
-            if offset < partition.log_start {
-                continue;
-            }
-            match partition.segment(offset) {
-                Some(cached) if cached.segment.has_id(offset, id, partition.number) => {
-                    if let Some(found) = at_if_within(&cached.segment, offset, since_us, &counts) {
-                        return found;
-                    }
-                }
-                Some(_) => {}
-                None if self.is_absent(op, &segment_at(offset)) => {}
-                None => return Lookup::Need(segment_at(offset)),
-            }
+        let mut offsets = index.find(hash).chain(probed).filter(|&offset| offset >= partition.log_start);
+        if let Some(found) = offsets.find_map(|offset| look_at(offset, since_us)) {
+            return found;
         }
         let covered =
             index.covers(since_us) || probe.is_some_and(|probe| probe.from == 0 || probe.before_us < since_us);

@@ -108,7 +108,7 @@ impl<F: Feature> Core<F> {
             self.add_routing(key, push.request.tenant, &push.request.parts, &mut results);
             return StepResult::Answer(Answer::Pushed(results));
         }
-        if stalled && self.ops[key].waits() == 0 { StepResult::Stalled } else { StepResult::Pending }
+        if stalled { self.ops.unfinished(key) } else { StepResult::Pending }
     }
 
     fn check_part(&mut self, key: OpKey, tenant: TenantId, part: &PushPart) -> PartCheck {

@@ -10,7 +10,7 @@ use std::mem;
 use queen_model::groups::ChangedGroup;
 
 use super::CursorState;
-use crate::{Core, Event, Feature, GroupSlot, Kind, Wait, meter::tick};
+use crate::{Core, Event, Feature, GroupSlot, Wait, meter::tick};
 
 impl<F: Feature> Core<F> {
     /// Drops what is cached about a group that an operator has changed. Returns whether the change is news.
@@ -61,11 +61,9 @@ impl<F: Feature> Core<F> {
         self.recount_group(key);
         self.ops.wake(&Wait::Scan(key));
         for key in waiting {
-            let Some(op) = self.ops.get_mut(key).filter(|op| op.parked) else { continue };
-            if let Kind::Pop(pop) = &mut op.kind {
-                pop.listed = false;
+            if self.ops.get(key).is_some_and(|op| op.parked) && self.ops.unlist(key) {
+                self.ops.make_ready(key);
             }
-            self.ops.make_ready(key);
         }
     }
 }

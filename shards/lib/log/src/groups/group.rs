@@ -29,7 +29,7 @@ use crate::{
 const WINDOW_MESSAGES: u64 = 100;
 
 /// A consumer group of a queue.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Group {
     pub(crate) queue: QueueSlot,
     pub(crate) name: Arc<str>,
@@ -166,26 +166,7 @@ impl Cursor {
 
 impl Group {
     pub(crate) fn new(queue: QueueSlot, name: Arc<str>, is_row_unread: bool) -> Self {
-        Self {
-            queue,
-            name,
-            row: None,
-            is_row_unread,
-            is_noted: false,
-            scan: None,
-            changed_by: 0,
-            changed_us: 0,
-            cursors: HashMap::default(),
-            spans: CachedSpans::default(),
-            ready: VecDeque::new(),
-            dropped: Vec::new(),
-            timed: Timed::default(),
-            timer_us: None,
-            parked: VecDeque::new(),
-            pinned: HashMap::default(),
-            eviction_state: EvictionState::default(),
-            cursor_bytes: 0,
-        }
+        Self { queue, name, is_row_unread, ..Self::default() }
     }
 
     /// The timestamp at which it starts where it has no cursor.

@@ -69,7 +69,7 @@ impl Range {
 }
 
 /// The partitions that a group has to read.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Unread {
     due: Ranges,
     /// Those that a lease or a delay holds back, and when the first of them is due.
@@ -86,16 +86,7 @@ pub(crate) struct Unread {
 
 impl Unread {
     pub(crate) fn all() -> Self {
-        let due = Ranges(vec![Range::now(0, NUMBER_MAX)]);
-        Self {
-            due,
-            timed: Ranges::default(),
-            timed_us: None,
-            page: None,
-            sweep: None,
-            is_first_sweep: true,
-            missed_turn: None,
-        }
+        Self { due: Ranges(vec![Range::now(0, NUMBER_MAX)]), is_first_sweep: true, ..Self::default() }
     }
 
     /// Adds a partition that may have messages now.

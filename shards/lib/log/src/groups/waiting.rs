@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use super::Group;
-use crate::{Kind, OpKey, Operations, PartitionSlot};
+use crate::{OpKey, Operations, PartitionSlot};
 
 impl Group {
     /// Wakes one pop that waits for a partition, which has messages for the group now.
@@ -41,14 +41,5 @@ impl Group {
 }
 
 fn take_first<F>(waiting: &mut VecDeque<OpKey>, ops: &mut Operations<F>) -> Option<OpKey> {
-    while let Some(key) = waiting.pop_front() {
-        let Some(op) = ops.get_mut(key) else { continue };
-        if let Kind::Pop(pop) = &mut op.kind {
-            pop.listed = false;
-        }
-        if op.parked {
-            return Some(key);
-        }
-    }
-    None
+    std::iter::from_fn(|| waiting.pop_front()).find(|&key| ops.unlist(key))
 }

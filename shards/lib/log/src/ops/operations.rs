@@ -284,6 +284,18 @@ impl<F> Operations<F> {
         }
     }
 
+    /// Notes that an operation is in no group's line any more. Returns whether it was waiting there.
+    pub(crate) fn unlist(&mut self, key: OpKey) -> bool {
+        let Some(op) = self.get_mut(key) else { return false };
+        op.pop().into_iter().for_each(|pop| pop.listed = false);
+        op.parked
+    }
+
+    /// The result of a step that has not finished, and has planned all that it could.
+    pub(crate) fn unfinished(&self, key: OpKey) -> StepResult {
+        if self[key].waits == 0 { StepResult::Stalled } else { StepResult::Pending }
+    }
+
     pub(crate) fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }

@@ -229,12 +229,8 @@ impl<F: Feature> Core<F> {
         let groups: Vec<GroupSlot> = waiting.map(|(key, _)| key).collect();
         let mut blocking = Vec::new();
         for &key in &groups {
-            let group = &mut self.groups[key];
-            let partitions = group.timed.take_rereads(CURSORS_MAX - blocking.len());
-            blocking.extend(partitions.into_iter().map(|partition| Load::Cursor {
-                partition: self.cache[partition].id,
-                group: std::sync::Arc::clone(&group.name),
-            }));
+            let partitions = self.groups[key].timed.take_rereads(CURSORS_MAX - blocking.len());
+            blocking.extend(partitions.into_iter().map(|partition| self.cursor_load(key, partition)));
         }
         for load in blocking {
             self.read(load);

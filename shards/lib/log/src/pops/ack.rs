@@ -136,7 +136,7 @@ impl<F: Feature> Core<F> {
                 results.map(|result| result.expect("every group is done")).collect(),
             ));
         }
-        if stalled && self.ops[key].waits() == 0 { StepResult::Stalled } else { StepResult::Pending }
+        if stalled { self.ops.unfinished(key) } else { StepResult::Pending }
     }
 
     /// Processes one group of acks. Returns whether it only needs room in the next batch.
@@ -316,8 +316,7 @@ impl<F: Feature> Core<F> {
             }
             CursorState::Absent { .. } => Err(AckRefusal::NoConsumer),
             CursorState::Unread => {
-                let group = Arc::clone(&self.groups[group].name);
-                self.need(key, Load::Cursor { partition: id, group });
+                self.need(key, self.cursor_load(group, partition));
                 Ok(None)
             }
         }
@@ -461,11 +460,7 @@ impl<F: Feature> Core<F> {
             }
         }
         *partitions = remaining;
-        match (partitions.is_empty(), self.ops[key].waits()) {
-            (true, _) => StepResult::Answer(Answer::Acked(Vec::new())),
-            (false, 0) => StepResult::Stalled,
-            (false, _) => StepResult::Pending,
-        }
+        if partitions.is_empty() { StepResult::Answer(Answer::Acked(Vec::new())) } else { self.ops.unfinished(key) }
     }
 }
 

@@ -9,31 +9,19 @@ use queen_model::{
 };
 
 use super::CursorRef;
-use crate::{Core, CursorKey, Feature, GroupSlot, OpKey, PartitionSlot, Wait, picker::Position, writes::WritePurpose};
+use crate::{Core, CursorKey, Feature, OpKey, Wait, picker::Position, writes::WritePurpose};
 
 impl<F: Feature> Core<F> {
     /// Moves a group's cursor past a batch that cannot be read, and leaves one dead letter that says why. The pop waits for that.
-    pub(crate) fn pass_unreadable(
-        &mut self,
-        key: OpKey,
-        group: GroupSlot,
-        partition: PartitionSlot,
-        before: Option<Position>,
-        batch: &Segment,
-    ) {
-        let letter = self.letter_of_unreadable(group, partition, batch);
-        let tag = self.pass_offsets(key, group, partition, before, batch.next(), batch.next() - batch.base);
+    pub(crate) fn pass_unreadable(&mut self, key: OpKey, cursor: CursorKey, before: Option<Position>, batch: &Segment) {
+        let letter = self.letter_of_unreadable(cursor, batch);
+        let tag = self.pass_offsets(key, cursor, before, batch.next(), batch.next() - batch.base);
         self.commits.add_letters(tag, [letter]);
         self.counters.dead += 1;
     }
 
     /// That letter. The batch's messages are counted as dropped.
-    pub(crate) fn letter_of_unreadable(
-        &mut self,
-        group: GroupSlot,
-        partition: PartitionSlot,
-        batch: &Segment,
-    ) -> DeadLetter {
+    pub(crate) fn letter_of_unreadable(&mut self, (group, partition): CursorKey, batch: &Segment) -> DeadLetter {
         let (base, next, reason) = (batch.base, batch.next(), batch.unreadable().expect("the caller has checked"));
         let id = self.new_id();
         self.reports.meters().dropped(&self.cache.queue_of(partition).row, next - base, self.mono_us);
@@ -56,8 +44,7 @@ impl<F: Feature> Core<F> {
     pub(crate) fn pass_offsets(
         &mut self,
         key: OpKey,
-        group: GroupSlot,
-        partition: PartitionSlot,
+        (group, partition): CursorKey,
         before: Option<Position>,
         next: u64,
         messages: u64,
@@ -94,18 +81,8 @@ impl<F: Feature> Core<F> {
         let (row, reader) = (&self.cache[partition], Some(&*self.groups[group].name));
         let next = row.past_gaps_for(offset + 1, reader);
         let passed = row.count_messages_for(position.next..offset + 1, reader);
-        let after = Position {
-            version: self.new_version(),
-            next,
-            run_end: position.run_end.max(next),
-            lease: None,
-            failures: position.failures_at(next),
-            consumed: position.consumed + passed,
-        };
-        let purpose = WritePurpose::Internal { op: key };
-        let tag = self.plan_cursor(group, partition, Some(position.version), after, None, purpose);
+        let tag = self.pass_offsets(key, (group, partition), Some(position), next, passed);
         self.counters.dead += u64::from(letter.is_some());
         self.commits.add_letters(tag, letter);
-        self.ops.wait(key, Wait::Cursor(group, partition));
     }
 }

@@ -372,13 +372,13 @@ impl<F: Feature> Core<F> {
             if conflates { row.find_newest_for(name).filter(|&newest| newest >= first).unwrap_or(end) } else { first };
         // A long way through aborted records or holes is stored step by step, so that it outlasts this pop and the cache.
         if from >= end || first > next && !budget.wait_for_more && row.segment(first).is_none() {
-            self.pass_offsets(key, group, partition, position, if from >= end { from } else { first }, 0);
+            self.pass_offsets(key, (group, partition), position, if from >= end { from } else { first }, 0);
             return if self.cache[partition].may_hide() { CandidateCheck::Passing } else { CandidateCheck::Pending };
         }
         let (row, queue) = (&self.cache[partition], self.cache.queue_of(partition));
         let delayed_s = queue.row.options.delayed_s;
         if let Some(cached) = row.segment(from).filter(|cached| cached.segment.unreadable().is_some()) {
-            self.pass_unreadable(key, group, partition, position, &Arc::clone(&cached.segment));
+            self.pass_unreadable(key, (group, partition), position, &Arc::clone(&cached.segment));
             return CandidateCheck::Pending;
         }
         let limits = Limits::of(&queue.row.options);

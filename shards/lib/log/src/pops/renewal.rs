@@ -138,11 +138,7 @@ impl<F: Feature> Core<F> {
             Ok(None) => true,
             Err(_) => false,
         });
-        match (op.left.is_empty(), self.ops[key].waits()) {
-            (true, _) => StepResult::Answer(Answer::Acked(Vec::new())),
-            (false, 0) => StepResult::Stalled,
-            (false, _) => StepResult::Pending,
-        }
+        if op.left.is_empty() { StepResult::Answer(Answer::Acked(Vec::new())) } else { self.ops.unfinished(key) }
     }
 
     /// Renews a lease in one partition, for an ack at the store's time `at_us`. Returns whether nothing is left to do.

@@ -180,8 +180,7 @@ impl<F: Feature> Core<F> {
         // Another broker may have registered the group, and so chosen its start in every partition.
         let groups = (is_new && is_shared && !mem::replace(&mut pop.has_read_groups, true))
             .then(|| Load::Group { queue: self.cache[row.queue].row.id, group: Arc::clone(&pop.request.group) });
-        let cursor = matches!(known, CursorState::Unread)
-            .then(|| Load::Cursor { partition: row.id, group: Arc::clone(&self.groups[group].name) });
+        let cursor = matches!(known, CursorState::Unread).then(|| self.cursor_load(group, partition));
         if groups.is_some() || cursor.is_some() {
             groups.into_iter().chain(cursor).for_each(|load| self.need(key, load));
             return false;

@@ -76,22 +76,13 @@ impl<F: Feature> Core<F> {
             return false;
         }
         for &group in groups {
-            self.reread_blocking_cursors(key, group);
+            for partition in self.groups[group].timed.take_rereads(CURSORS_MAX) {
+                self.need(key, self.cursor_load(group, partition));
+            }
         }
         self.ops.suspend(key);
         self.refresh.add_waiter(key);
         true
-    }
-
-    /// Reads the cursors of a group's leased or delayed partitions again.
-    fn reread_blocking_cursors(&mut self, key: OpKey, group: GroupSlot) {
-        for partition in self.groups[group].timed.take_rereads(CURSORS_MAX) {
-            let load = Load::Cursor {
-                partition: self.cache[partition].id,
-                group: std::sync::Arc::clone(&self.groups[group].name),
-            };
-            self.need(key, load);
-        }
     }
 
     /// Makes an operation wait for a partition's append, if the deferred end may be of messages that are older than the

@@ -8,7 +8,7 @@
 use queen_model::id::PartitionId;
 
 use super::{PartitionSlot, QueueSlot};
-use crate::{Core, Feature, Kind, Wait, groups::CursorState, ops::Awaited};
+use crate::{Core, Feature, Wait, groups::CursorState, ops::Awaited};
 
 impl<F: Feature> Core<F> {
     /// Removes a queue and everything in it, so that its name is read again. If something in it is part of a commit,
@@ -47,13 +47,10 @@ impl<F: Feature> Core<F> {
         } else {
             self.cache.add_zombie(key);
         }
+
+        // They wait again, for the queue that has the name by then.
         for key in waiting {
-            let Some(op) = self.ops.get_mut(key) else { continue };
-            if let Kind::Pop(pop) = &mut op.kind {
-                // It waits again, for the queue that has the name by then.
-                pop.listed = false;
-            }
-            if op.parked {
+            if self.ops.unlist(key) {
                 self.ops.make_ready(key);
             }
         }

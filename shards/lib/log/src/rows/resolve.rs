@@ -80,9 +80,12 @@ impl<F: Feature> Core<F> {
         if !self.may_cursor_be_old(key, group, partition) {
             return true;
         }
-        let (partition, group) = (self.cache[partition].id, Arc::clone(&self.groups[group].name));
-        self.need(key, Load::Cursor { partition, group });
+        self.need(key, self.cursor_load(group, partition));
         false
+    }
+
+    pub(crate) fn cursor_load(&self, group: GroupSlot, partition: PartitionSlot) -> Load {
+        Load::Cursor { partition: self.cache[partition].id, group: Arc::clone(&self.groups[group].name) }
     }
 
     /// Whether another broker may have written a cursor before the operation came, without this one's notice.

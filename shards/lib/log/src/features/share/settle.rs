@@ -243,7 +243,7 @@ fn need_for_acks(core: &mut Core, key: OpKey, format: Format, load: Load) -> Hin
 /// the offset that it has come to, or what has to be read for the write's first letter.
 pub(super) fn add_letters(
     core: &mut Core,
-    cursor @ (group, partition): CursorKey,
+    cursor @ (_, partition): CursorKey,
     span: &Span,
     is_rejected: bool,
     made: &mut Letters,
@@ -265,7 +265,7 @@ pub(super) fn add_letters(
         };
         let error = if is_rejected { REJECTED } else { EXHAUSTED };
         let (letter, next) = match segment.unreadable() {
-            Some(_) => (core.letter_of_unreadable(group, partition, &segment), segment.next()),
+            Some(_) => (core.letter_of_unreadable(cursor, &segment), segment.next()),
             None => (core.letter_of(cursor, offset, retries, error.into()), offset + 1),
         };
         let bytes = size_of_val(&letter) + letter.record.len();

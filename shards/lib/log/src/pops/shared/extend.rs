@@ -100,10 +100,6 @@ impl<F: Feature> Core<F> {
             }
             true
         });
-        match (left.is_empty(), self.ops[key].waits()) {
-            (true, _) => StepResult::Answer(Answer::Extended(*answer)),
-            (false, 0) => StepResult::Stalled,
-            (false, _) => StepResult::Pending,
-        }
+        if left.is_empty() { StepResult::Answer(Answer::Extended(*answer)) } else { self.ops.unfinished(key) }
     }
 }

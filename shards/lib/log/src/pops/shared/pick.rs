@@ -128,7 +128,7 @@ impl<F: Feature> Core<F> {
             {
                 picker.left.messages = 0;
             } else if let Some(batch) = unreadable {
-                picker.picks.letters.push(self.letter_of_unreadable(group, partition, batch));
+                picker.picks.letters.push(self.letter_of_unreadable(cursor, batch));
                 picker.picks.empty.push(from..batch.next().min(to));
                 picker.left.messages = 0;
             } else if verdict == Verdict::GiveUp && segment.is_some() {

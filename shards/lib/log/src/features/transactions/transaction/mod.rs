@@ -52,7 +52,7 @@ use crate::{
 const KEPT_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The state of a transaction.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct TransactionOp {
     request: TransactionRequest,
     /// Its acks, one per consumer group.
@@ -90,9 +90,10 @@ pub(crate) struct TransactionOp {
 }
 
 /// How far a transaction is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stage {
     /// It reads rows, and decides what to write.
+    #[default]
     Preparing,
     /// Its bundle is being built or committed.
     Committing,
@@ -139,27 +140,7 @@ struct PartWrite {
 impl TransactionOp {
     pub(crate) fn new(mut request: TransactionRequest) -> Self {
         let acks = mem::take(&mut request.acks).into_iter().map(|acks| AckOp::new(with_one_lease(acks))).collect();
-        Self {
-            request,
-            acks,
-            cycle_search: stream::CycleSearch::default(),
-            stage: Stage::Preparing,
-            locks: Vec::new(),
-            rows: None,
-            timers: None,
-            firing: None,
-            leases: HashMap::default(),
-            freed: HashMap::default(),
-            repeats: None,
-            missing_letter: None,
-            alone: false,
-            was_rejected: false,
-            has_dropped_pushes: false,
-            keys: KeyPlan::default(),
-            results: Committed::default(),
-            partial: Partial::default(),
-            read_bytes: 0,
-        }
+        Self { request, acks, ..Self::default() }
     }
 
     /// A transaction, unless it has ended or its step is running.
