@@ -1,6 +1,20 @@
 //! The core: rows, reads and writes, appends, groups and pops. It names no feature, and hands back [`Event`]s instead.
 //!
-//! IFACE
+//! Features read its parts, queue and answer operations through `ops`, and call only these methods:
+//!
+//! - Basics: `draw` `encrypts` `finish` `is_store_shared` `new_id` `new_version` `now_us` `spawn` `start_feature_job` `tell`
+//! - Finding rows: `confirm_*` `resolve_*` `create_queue` `is_absent` `need*` `read_own` `refresh_once` `reread_partition`
+//!   `await_new_partitions`
+//! - Rights: `check_acked_queues` `check_leased` `require_queues`
+//! - Reading: `measure_*` `obstacle` `reader_advances` `replay_end` `take_answer_room`
+//! - Appending: `abort_abandoned` `add_routing` `add_timer_routing` `can_plan_writes` `check_ids` `count_new_in_batches` `known_ids`
+//!   `read_log_end` `refuse_batch` `segment_to_append` `wait_for_segment` `yield_to_other_brokers`
+//! - Groups: `evaluate_*` `follow_facades` `note_members` `register_group` `set_availability` `yield_to_kafka`
+//! - Acks: `cursor_of` `cursor_plan` `decide_acks` `letter_of*` `lock_cursor` `renew_*` `retry_of` `search_acked`
+//! - Shared cursors: `await_cursor_turn` `await_moving` `await_transactions_turn` `is_closed` `is_open` `is_trimmed` `join_*` `ledger`
+//!   `note_claimable` `removed_from`
+//! - Outcomes: `appended` `append_failed` `continue_with_new_timeout` `cursor_written` `fail*` `forget_partitions` `forget_queue`
+//!   `group_changed` `keys_written` `next_event` `put_queue` `read_clock` `starts_changed` `write_lost`
 
 use std::collections::VecDeque;
 

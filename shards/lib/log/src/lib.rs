@@ -20,10 +20,9 @@
 //! Requests that arrive while all commits are in flight collect in the next batch. No timer delays a batch. Bulk work takes
 //! [steps](writes::pacing), so that small writes get in between.
 //!
-//! [`Log`] is made of parts, such as [operations](ops::operations), [jobs](ops::jobs), [commits](writes::commits) and
-//! [bundles](writes::bundles). The fields of a part are private to
-//! its module, and the steps change them through its methods. A new concern gets a part of its own, and its rules go
-//! into `check_invariants`, which the simulation calls between turns.
+//! [`Log`] has a [`core`](mod@core) and [`features`] above it. Both are made of parts, such as [operations](ops::operations) and
+//! [commits](writes::commits), whose fields are private. A new concern gets a part of its own, and its rules go into
+//! `check_invariants`, which the simulation calls between turns.
 
 mod api;
 mod appends;

@@ -10,7 +10,7 @@ use crate::{
         transactions::{bundles::Member, transaction::Stage},
     },
     ops::{AckState, Op, PartState},
-    writes::{CursorPlan, WritePurpose, Writes},
+    writes::{CursorPlan, WritePurpose, commits::Writes},
 };
 
 impl<T: Copy> Log<T> {

@@ -22,7 +22,7 @@ use self::{
     bounds::counts::Bounds,
     kafka_transactions::KafkaTransactions,
     op::start_admin,
-    retention::{Retention, starts::step_delete_records},
+    retention::{Retention, step_delete_records},
     share::{Shares, share_start_found},
     timers::Timers,
     transactions::{Transactions, transaction::TransactionOp},

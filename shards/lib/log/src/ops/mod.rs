@@ -1,4 +1,4 @@
-//! The operations in progress and the store's jobs for them: their kinds, what they wait for, and their outcomes.
+//! The operations in progress and the store's jobs for them: their kinds, and what they wait for.
 
 pub(crate) mod clock;
 pub(crate) mod deadlines;

@@ -1,4 +1,4 @@
-//! The outcome of a commit: what was written goes into the cache and is answered, and the rest is planned again.
+//! The outcome of a commit: the cursors that were written go into the cache and are answered, and the rest is planned again.
 
 use std::sync::Arc;
 

@@ -25,6 +25,7 @@ pub(crate) use self::{
     ack_retries::{LateAcks, Retries},
     ack_search::{AckSearch, AckTarget},
     discovery::Turns,
+    extend::SpanExtension,
     first_pops::StoredFirstPops,
     herd::Herd,
     leases::Leases,
@@ -35,7 +36,6 @@ pub(crate) use self::{
     shared::{
         ack::SharedAcks,
         cached::CachedSpans,
-        extend::SpanExtension,
         write::{Joiner, SharedWrite},
     },
 };

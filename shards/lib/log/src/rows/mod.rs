@@ -1,4 +1,4 @@
-//! What is known of the store's rows: the cache, how rows get into it, and how they leave it.
+//! What is known of the store's rows: the cache, how steps ask for rows, and how rows leave it.
 
 pub(crate) mod cache;
 pub(crate) mod catch_up;

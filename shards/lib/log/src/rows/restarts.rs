@@ -1,4 +1,4 @@
-//! Write caching: which batches the store may answer before the disk has them, and what follows when it may have lost some.
+//! Write caching: what follows when the store may have lost batches that it answered before the disk had them.
 //!
 //! Nobody remembers what was lost. So after a [`Restart`], each partition that may have had such writes gets a new leader
 //! epoch at its end. That happens when its row is first read, as for any other [loss](crate::rows::losses), and before anything

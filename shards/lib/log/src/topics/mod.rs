@@ -3,7 +3,6 @@
 //! A shard keeps the watermarks of the topics that its clients read, so an idle fetch never reaches the log. It keeps
 //! them up to date with a watch, which is answered with the partitions that have changed since the last one.
 
-mod pages;
 mod publish;
 mod tags;
 

@@ -1,15 +1,16 @@
-//! Keeps the views of topics up to date, and wakes their watches.
+//! Fills the views of topics as long as they fit into memory, keeps them up to date, and wakes their watches.
 
-use std::mem;
+use std::{mem, sync::Arc};
 
 use queen_model::{
     kafka::request::{Head, TopicWait, index_of},
-    row::QueueRow,
+    row::{PartitionRow, QueueRow},
 };
 
 use super::{HEAD_BYTES, TopicOp, Topics, is_ranked};
 use crate::{
-    OpKey, Operations, QueueSlot,
+    Core, Feature, OpKey, Operations, QueueSlot,
+    groups::PAGE_ROWS,
     rows::{Cache, Partition},
 };
 
@@ -89,6 +90,37 @@ impl Topics {
         let queue = cache.queue(op.request.tenant, &op.request.name);
         if let Some(view) = queue.and_then(|queue| self.views.get_mut(&queue)) {
             view.watches.retain(|(watch, _)| *watch != key);
+        }
+    }
+}
+
+impl<F: Feature> Core<F> {
+    /// Drops views that nobody uses while all take too much. Returns whether they fit.
+    pub(crate) fn make_room_for_view(&mut self, growing: QueueSlot) -> bool {
+        let bytes_max = self.room.view_bytes_max();
+        if self.topics.bytes > bytes_max {
+            let others = self.topics.views.keys().copied().filter(|&queue| queue != growing);
+            let idle = others.filter(|&queue| !self.topics.is_watched(queue) && !self.is_queue_held(queue));
+            idle.collect::<Vec<_>>().into_iter().for_each(|queue| self.topics.forget(queue, &mut self.ops));
+        }
+        self.topics.bytes <= bytes_max
+    }
+
+    /// Notes that the page of a queue's partitions after this number has been read.
+    pub(crate) fn topic_page_read(&mut self, queue: QueueSlot, after: u64, rows: &[PartitionRow]) {
+        let Some(view) = self.topics.views.get_mut(&queue).filter(|view| view.next_page == Some(after)) else { return };
+        view.next_page = rows.get(PAGE_ROWS as usize - 1).map(|last| last.number);
+        if view.next_page.is_none() {
+            self.cache[queue].note_all_read();
+        }
+        let Some(ranks) = &mut view.ranks else { return };
+        ranks.partitions.extend(rows.iter().take(ranks.room()).map(|row| (row.number, Arc::clone(&row.name))));
+        // The page may have been read before the newest partition was created.
+        let has_more = mem::take(&mut ranks.unranked) > ranks.last_number() || view.next_page.is_some();
+        view.next_page = (has_more && ranks.room() > 0).then(|| ranks.last_number());
+        for row in rows {
+            let partition = self.cache.partition_by_id(row.id).expect("the page was just cached");
+            self.topics.publish_head(&self.cache[partition], &mut self.ops);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The way of writes to the store: batches and bundles, their commits, and what follows from the outcome.
+//! The way of writes to the store: their batches, when those are committed, and whose turn it is among brokers.
 
 pub(crate) mod batch;
 pub(crate) mod commits;
@@ -8,7 +8,7 @@ pub(crate) mod pacing;
 pub(crate) mod turns;
 pub(crate) use self::{
     batch::{AppendPlan, CursorPlan, MessagePlan, PartPlan, Plan, PopPlan, RunPlan, WritePurpose},
-    commits::{Commits, Writes},
+    commits::Commits,
     direct::Route,
     pacing::{Class, Pacing, clients_rows},
     turns::{Row, Turns},

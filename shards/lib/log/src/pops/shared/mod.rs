@@ -7,6 +7,5 @@
 
 pub(crate) mod ack;
 pub(crate) mod cached;
-pub(crate) mod extend;
 pub(crate) mod pick;
 pub(crate) mod write;
