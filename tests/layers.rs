@@ -3,10 +3,10 @@
 //! Between crates the compiler sees to that. This test does it within a crate. It follows `crate::`, `super::`,
 //! `self::` and what the crate's root re-exports, in imports, in paths and in the arguments of macros.
 //!
-//! It also checks that Kafka's code reaches storage through its interface alone.
+//! It also checks that Kafka's code reaches storage through its interface alone, and the order of calls within the log.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     fs,
     path::{Path, PathBuf},
     sync::{LazyLock, Mutex},
@@ -16,12 +16,26 @@ use proc_macro2::{TokenStream, TokenTree};
 use syn::{Item, ItemMod, ItemUse, Macro, UseTree, visit::Visit};
 
 const LISTENER: &str = "shards/lib/listener/src";
+const LOG: &str = "shards/lib/log/src";
 
 /// Crates and their modules, from the lowest layer to the highest. Modules of one layer may use each other.
 const CRATES: &[(&str, &[&[&str]])] = &[
     ("shards/data/src", &[&["shard"], &["peers"], &["rembus"], &["http"], &["pump", "run"]]),
     (LISTENER, &[&["audit", "net", "slow"], &["kafka"]]),
     ("shards/lib/fabric/src", &[&["slice", "sync"], &["budget", "lane", "members", "memory"], &["placement", "port"]]),
+    (LOG, &[&["changed_queues", "meter", "picker", "queue_meters", "replays"], LOG_CORE, &["features"], &["api"]]),
+];
+
+/// The modules of the log's core. They share types, but each calls only those of `Core`'s methods that it or one before it has.
+const LOG_CORE: &[&str] = &[
+    "ops", "core", "reports", "rows", "rights", "topics", "reads", "writes", "groups", "appends", "pops", "peers",
+    "outcomes",
+];
+
+/// The calls that point up all the same: a module, and the method that it calls.
+const LOG_EXCEPTIONS: &[(&str, &str)] = &[
+    // A waiting pop claims in the commit that appends its messages. Only `writes` knows when a batch leaves.
+    ("writes", "claim_on_append"),
 ];
 
 /// The same for the modules of `http` in `shards/data`.
@@ -70,7 +84,7 @@ impl Layers {
         for item in syn::parse_file(root).expect("the crate's root is Rust").items {
             if let Item::Use(item) = item {
                 for path in flatten(&item.tree) {
-                    if let [module, .., name] = &path[..] {
+                    if let [module, .., name] = &path[usize::from(path[0].0 == "self")..] {
                         exports.insert(name.0.clone(), module.0.clone());
                     }
                 }
@@ -266,6 +280,53 @@ fn imports_within_a_crate_point_down() {
         });
     }
     assert!(found.is_empty(), "imports that point up:\n{}", found.join("\n"));
+}
+
+/// The methods of the log's `Core`, each with its module, and the text of the `impl`s that have them.
+fn core_methods() -> (HashMap<String, String>, Vec<(String, String)>) {
+    let (mut methods, mut impls) = (HashMap::new(), Vec::new());
+    for_each_module(LOG, |_, module, source| {
+        for rest in source.split("Core<F> {\n").skip(1) {
+            let (body, _) = rest.split_once("\n}").expect("rustfmt has written it");
+            let names = body.split(" fn ").skip(1).filter_map(|rest| rest.split(['(', '<']).next());
+            methods.extend(names.map(|name| (name.to_owned(), module[0].to_owned())));
+            impls.push((module[0].to_owned(), body.to_owned()));
+        }
+    });
+    (methods, impls)
+}
+
+/// The methods that some text calls on a variable.
+fn called_on(variable: &str, source: &str) -> Vec<String> {
+    let after = source.split(variable).skip(1).filter_map(|rest| rest.trim_start().strip_prefix('.')?.split_once('('));
+    let is_name = |name: &&str| name.chars().all(|letter| letter.is_alphanumeric() || letter == '_');
+    after.map(|(name, _)| name).filter(is_name).map(str::to_owned).collect()
+}
+
+#[test]
+fn calls_within_the_logs_core_point_down() {
+    let ((methods, impls), mut found) = (core_methods(), BTreeSet::new());
+    let rank = |module: &str| LOG_CORE.iter().position(|known| *known == module).expect("it is in the core");
+    for (module, body) in &impls {
+        let upward = called_on("self", body).into_iter().filter(|name| rank(&methods[name]) > rank(module));
+        found.extend(upward.map(|name| (&**module, name)));
+    }
+    assert_eq!(found, LOG_EXCEPTIONS.iter().map(|&(module, name)| (module, name.to_owned())).collect());
+}
+
+#[test]
+fn the_logs_features_call_only_what_its_core_lists() {
+    let docs = include_str!("../shards/lib/log/src/core.rs").lines().take_while(|line| line.starts_with("//!"));
+    let listed = Vec::from_iter(docs.skip(3).flat_map(|line| line.split('`').skip(1).step_by(2)));
+    let covers =
+        |entry: &str, name: &str| entry.strip_suffix('*').map_or(entry == name, |start| name.starts_with(start));
+    let mut called = Vec::new();
+    for_each_module(LOG, |_, module, source| {
+        called.extend(called_on("core", source).into_iter().filter(|_| module[0] == "features"));
+    });
+    let unlisted = BTreeSet::from_iter(called.iter().filter(|name| !listed.iter().any(|entry| covers(entry, name))));
+    let unused = Vec::from_iter(listed.iter().filter(|entry| !called.iter().any(|name| covers(entry, name))));
+    assert!(!listed.is_empty() && unlisted.is_empty() && unused.is_empty(), "add {unlisted:?}, remove {unused:?}");
 }
 
 /// So no handler imports `dispatch` or the connection's loop, and what they share imports neither side.

@@ -80,7 +80,7 @@ pub struct LogConfig {
     /// The shortest and the longest interval, in microseconds, between two requests for other brokers' changes while an
     /// operation waits. `None` if no other broker uses the store.
     pub refresh_intervals_us: Option<(u64, u64)>,
-    /// Whether to collect news for other brokers about what is written here, see [`Log::take_news`].
+    /// Whether to collect news for other brokers about what is written here, see [`Reports::take_news`].
     pub tells: bool,
     /// Maximum payload size in bytes of a pop, or of one entry of a fetch. The first message is always delivered.
     pub answer_bytes_max: usize,

@@ -91,7 +91,7 @@ impl<T: Copy> Log<T> {
         }
     }
 
-    /// Processes other brokers' [`News::Available`]. A partition that operations wait for is read at once.
+    /// Processes other brokers' [`News::Available`](crate::News::Available). A partition that operations wait for is read at once.
     pub fn on_available(&mut self, ends: Vec<(PartitionName, u64)>, mono_us: u64) {
         self.core.mono_us = mono_us;
         let (are_few, mut unread) = (ends.len() <= PARTITIONS_MAX, Vec::new());
@@ -114,7 +114,7 @@ impl<T: Copy> Log<T> {
         }
     }
 
-    /// Processes another broker's [`News::TurnWanted`].
+    /// Processes another broker's [`News::TurnWanted`](crate::News::TurnWanted).
     pub fn on_turn_wanted(&mut self, name: &PartitionName, group: Option<&str>, mono_us: u64) {
         let Some(slot) = self.core.partition_named(name) else { return };
         match group.map(|group| self.core.cache.queue_of(slot).groups.get(group)) {

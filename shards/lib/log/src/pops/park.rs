@@ -1,4 +1,4 @@
-//! Parks pops that wait for messages, or for a fuller batch. Their groups [wake](crate::groups::waiting) them.
+//! Parks pops that wait for messages, or for a fuller batch. Their groups wake them.
 
 use std::mem;
 
