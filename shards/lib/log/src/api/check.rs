@@ -135,10 +135,10 @@ impl<T: Copy> Log<T> {
             Wait::TransactionalId(id) => self.features.kafka_transactions.will_wake(id),
             Wait::Own(key) => {
                 let reads_keys =
-                    |job| matches!(job, &FeatureJob::Keys(ref reads) if reads.iter().any(|(op, _)| op == key));
+                    |job: &&FeatureJob| matches!(job, FeatureJob::Keys(reads) if reads.iter().any(|(op, _)| op == key));
                 key_reads.is_waiting(*key)
                     || jobs.iter().any(|job| matches!(job, Job::Own(op, _) | Job::Topic(op, _) if op == key))
-                    || own.iter().copied().any(reads_keys)
+                    || own.iter().any(reads_keys)
             }
         }
     }

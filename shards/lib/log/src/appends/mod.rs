@@ -1,17 +1,17 @@
 //! Adds messages to partitions: pushes and Kafka's batches, their duplicates, and the segments that they go into.
 
-pub(crate) mod body;
+mod body;
 pub(crate) mod dedup;
-pub(crate) mod ids;
+mod ids;
 pub(crate) mod inflight;
 pub(crate) mod produce;
-pub(crate) mod producer_state;
-pub(crate) mod push;
-pub(crate) mod push_order;
-pub(crate) mod pushed_batches;
-pub(crate) mod routing;
-pub(crate) mod segment_transactions;
-pub(crate) mod senders;
+mod producer_state;
+mod push;
+mod push_order;
+mod pushed_batches;
+mod routing;
+mod segment_transactions;
+mod senders;
 pub(crate) use self::{
     body::AppendBody,
     dedup::{ID_BYTES, Index},

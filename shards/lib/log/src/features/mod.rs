@@ -3,13 +3,14 @@
 //! This hands each its steps, the outcomes of its jobs, and the events that concern it.
 
 pub(crate) mod admin;
-pub(crate) mod bounds;
+mod bounds;
 pub(crate) mod kafka_transactions;
-pub(crate) mod op;
-pub(crate) mod retention;
+mod op;
+mod retention;
 pub(crate) mod share;
-pub(crate) mod timers;
+mod timers;
 pub(crate) mod transactions;
+
 pub(crate) use self::op::{FeatureJob, FeatureOp};
 
 use queen_model::{

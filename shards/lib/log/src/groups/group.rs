@@ -427,7 +427,7 @@ impl Group {
 
 #[cfg(test)]
 mod tests {
-    use queen_model::id::Uuid;
+    use queen_model::{id::Uuid, row::Failures};
 
     use super::*;
 

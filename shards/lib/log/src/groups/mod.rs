@@ -1,12 +1,12 @@
 //! Consumer groups: their cursors, the partitions that have messages for them, and who else moves them.
 
 mod candidates;
-pub(crate) mod changes;
+mod changes;
 mod facades;
 pub(crate) mod group;
-pub(crate) mod members;
+mod members;
 mod queue_mode;
-pub(crate) mod scan;
+mod scan;
 pub(crate) mod timed;
 mod times;
 pub(crate) mod unread;

@@ -1,12 +1,12 @@
 //! The operations in progress and the store's jobs for them: their kinds, and what they wait for.
 
-pub(crate) mod clock;
-pub(crate) mod deadlines;
+mod clock;
+mod deadlines;
 pub(crate) mod feature;
-pub(crate) mod jobs;
-pub(crate) mod kind;
+mod jobs;
+mod kind;
 pub(crate) mod operations;
-pub(crate) mod waitlists;
+mod waitlists;
 pub(crate) use self::{
     clock::StoreClock,
     deadlines::Deadlines,

@@ -1,9 +1,9 @@
 //! How this broker and the others on the same store learn of each other's writes.
 
 pub(crate) mod hints;
-pub(crate) mod log_ends;
+mod log_ends;
 pub(crate) mod refresh;
-pub(crate) mod starts;
+mod starts;
 pub(crate) use self::{
     hints::{News, PartitionName, PeerHint},
     log_ends::DeferredEnds,

@@ -10,9 +10,9 @@
 //!
 //! The counts are in a cursor's [`run`] under a partition lease, and in its [`ledger`] otherwise.
 
-pub(crate) mod decoded;
+mod decoded;
 pub(crate) mod ledger;
-pub(crate) mod run;
+mod run;
 
 pub(crate) use self::{
     decoded::DecodedSpans,

@@ -1,22 +1,22 @@
 //! Pops and acks: they lease a group's messages, and move its cursors.
 
-pub(crate) mod ack;
-pub(crate) mod ack_retries;
-pub(crate) mod ack_search;
+mod ack;
+mod ack_retries;
+mod ack_search;
 mod claim;
-pub(crate) mod delays;
-pub(crate) mod discovery;
+mod delays;
+mod discovery;
 mod extend;
-pub(crate) mod first_pops;
-pub(crate) mod herd;
+mod first_pops;
+mod herd;
 pub(crate) mod leases;
-pub(crate) mod listings;
-pub(crate) mod moving;
+mod listings;
+mod moving;
 mod park;
 mod pass;
 mod pop;
-pub(crate) mod progress;
-pub(crate) mod renewal;
+mod progress;
+mod renewal;
 pub(crate) mod shared;
 mod targets;
 mod unclaim;

@@ -1,18 +1,18 @@
 //! What is known of the store's rows: the cache, how steps ask for rows, and how rows leave it.
 
 pub(crate) mod cache;
-pub(crate) mod catch_up;
-pub(crate) mod doomed;
+mod catch_up;
+mod doomed;
 mod evicted;
 mod forget;
 mod formats;
-pub(crate) mod isolation;
-pub(crate) mod losses;
+mod isolation;
+mod losses;
 mod pinned;
-pub(crate) mod resolve;
-pub(crate) mod restarts;
-pub(crate) mod room;
-pub(crate) mod sharing;
+mod resolve;
+mod restarts;
+mod room;
+mod sharing;
 pub(crate) mod shrink;
 pub(crate) mod table;
 mod use_order;

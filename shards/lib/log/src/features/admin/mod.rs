@@ -49,7 +49,6 @@ impl Features {
                 }
                 core.finish(key, Answer::Deleted(id.is_some()));
             }
-
             AdminOutcome::Group(step) => group_step_done(core, key, step),
             AdminOutcome::KafkaGroups(outcome) => self.group_job_done(core, key, outcome),
             AdminOutcome::KafkaTransactions(TransactionOutcome::Page(page)) => {

@@ -12,7 +12,7 @@
 
 mod admission;
 mod expiry_scan;
-pub(crate) mod finisher;
+mod finisher;
 mod prefetch;
 mod rows;
 

@@ -3,9 +3,9 @@
 mod bundle_commit;
 pub(crate) mod bundles;
 mod contention;
-pub(crate) mod key_reads;
+mod key_reads;
 mod keys;
-pub(crate) mod locks;
+mod locks;
 mod permits;
 pub(crate) mod transaction;
 
