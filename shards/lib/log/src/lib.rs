@@ -62,7 +62,6 @@ pub use self::{
     reports::Reports,
 };
 
-// What nearly every module needs.
 /// Configuration of a [`Log`].
 #[derive(Clone, Copy, Debug)]
 pub struct LogConfig {

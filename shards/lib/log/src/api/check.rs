@@ -147,7 +147,7 @@ impl<T: Copy> Log<T> {
 /// Checks that the writes have what an operation takes to be in commit. Returns whether there is any such thing.
 fn check_writes_of(key: OpKey, op: &Op<FeatureOp>, writes: &Writes<'_>, members: &[&Member]) -> bool {
     let claims = writes.pops.iter().filter(|pop| pop.op == key).count();
-    assert_eq!(usize::from(op.is_claiming()), claims, "a pop is committing while a batch has its claims");
+    assert_eq!(usize::from(op.is_claiming()), claims, "a pop is claiming while a batch has its claims");
     let parts = || writes.appends.iter().flat_map(|append| &append.parts).filter(|part| part.op == key).count();
     let (committing, planned) = match &op.kind {
         Kind::Push(push) => {

@@ -35,6 +35,7 @@ impl<T: Copy> Log<T> {
             |kind: &Kind<_>| matches!(kind, Kind::Fetch(fetch) if fetch.last.iter().any(|it| !it.slices.is_empty()));
         let partial: Vec<_> = self.core.ops.iter().filter(|(_, op)| is_partial(&op.kind)).map(|(key, _)| key).collect();
         partial.into_iter().for_each(|key| self.core.finish_early(key));
+        self.features.take_events(&mut self.core);
     }
 
     /// Pauses pops, or resumes them. While they are paused, every pop is answered without messages at once, also those
@@ -149,6 +150,7 @@ impl<T: Copy> Log<T> {
             self.core.launch(key);
             self.core.await_room(key);
         }
+        self.features.take_events(&mut self.core);
         key
     }
 
@@ -207,7 +209,6 @@ impl<T: Copy> Log<T> {
                 .unwrap_or_else(|| core.step_push(key, push)),
             Kind::Pop(pop) => core.step_pop(key, pop),
             Kind::Ack(ack) => core.step_ack(key, ack),
-
             Kind::Requeue(requeue) => core.step_requeue(key, requeue),
             Kind::Renew(renew) => core.step_renew(key, renew),
             Kind::Fetch(fetch) => core.step_fetch(key, fetch),
@@ -219,7 +220,6 @@ impl<T: Copy> Log<T> {
             Kind::Topic(topic) => core.step_topic(key, topic),
             Kind::CreateTopic(create) => core.step_create_topic(key, create),
             Kind::CreatePartitions(tenant, partitions) => core.step_create_partitions(key, *tenant, partitions),
-
             Kind::Extend(extend, cursors) => match core.step_extend(key, extend, cursors.as_deref()) {
                 ControlFlow::Break(step) => step,
                 ControlFlow::Continue(mut extension) => {

@@ -44,7 +44,7 @@ pub(crate) enum Event<F> {
     Producing(OpKey),
     /// A push, a produce request or a feature's operation has ended.
     Ended(OpKey, Option<F>),
-    /// An operation with markers has ended, and this is whether all are stored.
+    /// An operation with markers has ended, and this is whether all that have a topic are stored.
     MarkersEnded(TransactionalId, bool),
     /// A segment of this broker is stored.
     Appended {

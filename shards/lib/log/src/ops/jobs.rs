@@ -36,11 +36,9 @@ pub(crate) enum Job {
     Load(Load),
     /// Reads a page for a group of a queue.
     Candidates(QueueId, Arc<str>),
-
     Convert(PartitionId, Wait),
     Create(Vec<(Wait, Create)>),
     Commit(Box<Plan>),
-
     /// Reads something for one operation.
     Own(OpKey, Load),
     Extend(OpKey),
@@ -128,7 +126,6 @@ pub(crate) struct Jobs {
     /// Those of wide requests, which are created in steps, and the job of the last step.
     wide_creates: VecDeque<(Wait, Create)>,
     create_step: JobId,
-
     bucket_outage: BucketOutage,
 }
 

@@ -24,18 +24,14 @@ pub(crate) enum Kind<F> {
     Push(PushOp),
     Pop(Box<PopOp>),
     Ack(AckOp),
-
     Requeue(RequeueOp),
     Renew(RenewOp),
     Fetch(FetchOp),
     Produce(ProduceOp),
-
     Consume(ConsumeRequest),
-
     Topic(TopicOp),
     CreateTopic(CreateTopicOp),
     CreatePartitions(TenantId, Vec<TopicPartition>),
-
     /// With the cursors that have the lease, if they had to be read for the client's rights.
     Extend(ExtendRequest, Option<Vec<CursorName>>),
     ExtendSpans(Box<SpanExtension>),

@@ -51,7 +51,6 @@ pub(crate) struct Op<F> {
     pub(crate) parked: bool,
     /// Whether it did so before it was queued.
     pub(crate) is_woken: bool,
-
     /// Whether it pushes to a partition whose routing the result has to name.
     pub(crate) is_routed: bool,
     /// Whether it has waited for another broker's turn.
@@ -195,7 +194,6 @@ impl<F> Operations<F> {
             queued: false,
             parked: false,
             is_woken: false,
-
             is_routed: false,
             has_paused: false,
             last_job_before,

@@ -29,7 +29,6 @@ impl<F: Feature> Core<F> {
                 self.page_read(queue, &group, &rows)
             }
             (Job::Candidates(queue, group), Err(failure)) => self.page_failed(queue, &group, &failure),
-
             (Job::Convert(partition, wait), Ok(Done::Converted(segments))) => {
                 self.converted(partition, &wait, segments)
             }
@@ -52,7 +51,6 @@ impl<F: Feature> Core<F> {
             }
             (Job::Commit(plan), Ok(Done::Committed(committed))) => self.committed(number, *plan, committed),
             (Job::Commit(plan), Err(failure)) => self.not_committed(number, *plan, &failure),
-
             (Job::Own(op, load), Ok(Done::Loaded(loaded))) => self.own_read(op, load, loaded),
             (Job::Topic(op, topic), Ok(Done::Loaded(Loaded::Queue(found)))) => self.topic_checked(op, topic, found),
             (Job::Own(op, _) | Job::Topic(op, _), Err(failure)) => self.fail_all(&Wait::Own(op), &failure),

@@ -24,7 +24,6 @@ impl<F: Feature> Core<F> {
 
     fn clean_up(&mut self, key: OpKey, kind: Kind<F>) {
         self.room.leave(key, &mut self.ops);
-
         self.commits.direct_mut().cancel_wait(key);
         match kind {
             Kind::Push(push) => {
@@ -45,7 +44,6 @@ impl<F: Feature> Core<F> {
             Kind::Renew(renew) => self.renewals.ended(&renew),
             Kind::Produce(produce) => self.produce_ended(key, &produce),
             Kind::Fetch(fetch) => self.waitlists.remove_fetch(key, &fetch.awaited),
-
             Kind::Topic(topic) => {
                 self.deadlines.clear_wakeup(topic.until_us, key);
                 self.topics.end_watch(key, &topic, &self.cache);

@@ -2,8 +2,8 @@
 //! costs, and when a message is given up. Partition leases, leases per message and share groups all go by them.
 //!
 //! A delivery ends badly by a failure that the consumer reports, or by an expired lease. The retry limit counts only failures,
-//! so a slow consumer or a restart uses none of it up. The delivery limit counts both. The claim that would exceed it gives the
-//! message up instead.
+//! so a slow consumer or a restart uses none of it up. The delivery limit counts both. The next claim counts an expired lease, for
+//! every message that it still held. A claim that would exceed the limit gives the message up instead.
 //!
 //! An expired lease does not tell which of its messages was the cause. So after one, a message gets its last delivery alone, and
 //! the others are not given up with the one that kills its consumer.

@@ -33,7 +33,6 @@ pub(crate) struct PopOp {
     pub(crate) refreshed: bool,
     /// Whether the groups of its queue were read again since the pop came.
     pub(crate) has_read_groups: bool,
-
     /// Whether it waited before its queue or partition existed. If so, all messages are newer than the pop.
     pub(crate) awaited_creation: bool,
     /// Whether it is in the waiting list of its only group.
@@ -48,7 +47,7 @@ pub(crate) struct PopOp {
     pub(crate) damage: Option<(queen_model::id::PartitionId, u64)>,
 }
 
-/// The stages of a pop. Its next step begins with the one that it is in.
+/// The stages of a pop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Progress {
     /// Its group has yet to follow what facades had committed when it came.
@@ -87,7 +86,6 @@ impl PopOp {
             linger_until_us: None,
             refreshed: false,
             has_read_groups: false,
-
             awaited_creation: false,
             listed: false,
             conflation: Conflation::No,

@@ -1,4 +1,4 @@
-//! Rare operations: reading, configuring and deleting queues, and changing groups.
+//! Rare operations: reading, configuring and deleting queues, deleting messages, and changing groups.
 
 pub(crate) mod groups;
 

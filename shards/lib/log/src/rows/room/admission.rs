@@ -27,7 +27,6 @@ fn width(kind: &Kind<impl Feature>) -> usize {
     match kind {
         Kind::Push(push) => push.parts.len(),
         Kind::Ack(ack) => ack.groups.len(),
-
         Kind::Produce(produce) => produce.parts.len(),
         Kind::Fetch(fetch) => fetch.request.entries.len(),
         Kind::Consume(request) => request.entries.len(),
