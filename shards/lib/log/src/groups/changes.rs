@@ -61,7 +61,7 @@ impl<F: Feature> Core<F> {
         self.recount_group(key);
         self.ops.wake(&Wait::Scan(key));
         for key in waiting {
-            if self.ops.get(key).is_some_and(|op| op.parked) && self.ops.unlist(key) {
+            if self.ops.unlist(key) {
                 self.ops.make_ready(key);
             }
         }

@@ -77,7 +77,7 @@ impl<F: Feature> Core<F> {
             self.recount_group(group);
         }
         for op in waiting {
-            if self.ops.get(op).is_some_and(|op| op.parked) {
+            if self.ops.unlist(op) {
                 self.ops.make_ready(op);
             }
         }

@@ -186,9 +186,8 @@ impl KafkaTransactions {
         first_due: &[(TransactionalId, i64)],
     ) {
         self.recount(counts, oldest_started_us.unwrap_or(now_us), first_due);
-        let part = &self;
         let (due, later) = first_due.split_at(first_due.partition_point(|(_, due_us)| *due_us <= now_us));
-        let due = due.iter().filter(|(id, _)| !part.finishers.has(id) && !part.rows.is_unsaved(id));
+        let due = due.iter().filter(|(id, _)| !self.finishers.has(id) && !self.rows.is_unsaved(id));
         let mut tasks: Vec<_> = due.map(|(id, _)| Task::Settle(id.clone(), now_us)).collect();
         tasks.extend(self.find_suspects(core, oldest_started_us.unwrap_or(i64::MAX)).into_iter().map(Task::Sweep));
         for task in tasks.into_iter().take(OWN_OPS_MAX.saturating_sub(core.ops.own())) {

@@ -194,8 +194,7 @@ impl KafkaTransactions {
         writer: Option<OpKey>,
     ) {
         (row.version, row.written_us) = (core.new_version(), core.now_us());
-        let part = &mut *self;
-        let entry = part.rows.entries.get_mut(id).expect("the row is cached");
+        let entry = self.rows.entries.get_mut(id).expect("the row is cached");
         debug_assert!(entry.known.is_some() && entry.job.is_none(), "the row is free");
         let before = entry.row();
         // The start of a transaction never changes, because partitions have it too.
@@ -204,9 +203,9 @@ impl KafkaTransactions {
         entry.job = Some(RowJob::Write(writer));
         if row.due_us().is_some() {
             // It counts from now on, so that those that begin at the same time stay within the limit.
-            part.expiry_scan.note(id, &row);
+            self.expiry_scan.note(id, &row);
         }
-        part.rows.writes.waiting.push(RowWrite { id: id.clone(), expect, row });
+        self.rows.writes.waiting.push(RowWrite { id: id.clone(), expect, row });
     }
 
     pub(super) fn row_read(&mut self, core: &mut Core, id: &TransactionalId, row: Option<TransactionRow>) {
@@ -277,20 +276,19 @@ impl KafkaTransactions {
 
     /// Notes that the markers and offsets of a transaction are stored.
     pub(super) fn transaction_finished(&mut self, core: &mut Core, id: &TransactionalId, serial: Serial) {
-        let part = &mut *self;
-        let Some(entry) = part.rows.entries.get_mut(id) else { return };
+        let Some(entry) = self.rows.entries.get_mut(id) else { return };
         let Some(Known { row: Some(row), is_unsaved, .. }) = &mut entry.known else { return };
         if row.serial != serial || !matches!(row.state, TransactionState::Ending(_)) {
             return;
         }
         row.finish();
         *is_unsaved = true;
-        part.expiry_scan.note(id, row);
+        self.expiry_scan.note(id, row);
         if entry.shared_serial == serial {
             // The next transaction may begin at another broker, which would have to finish this one again.
             self.save_end(core, id.clone(), serial);
         } else {
-            part.rows.saves.push_back((core.mono_us + SAVE_DELAY_US, id.clone(), serial));
+            self.rows.saves.push_back((core.mono_us + SAVE_DELAY_US, id.clone(), serial));
         }
     }
 

@@ -200,31 +200,30 @@ impl Timers {
         let TimersFound { mut rows, more, upcoming, pending, now_us } = found;
         core.read_clock(now_us);
         let (is_shared, mono_us) = (core.is_store_shared(), core.mono_us);
-        let timers = &mut *self;
-        timers.round = Round::Idle;
-        timers.started_us.get_or_insert(now_us);
-        timers.figures.pending = pending.unwrap_or(timers.figures.pending);
-        let first_us = rows.first().map(|first| first.due.at_us).into_iter().chain(timers.keyless.first_due_us()).min();
-        if timers.turns.next_tenant().is_some() {
+        self.round = Round::Idle;
+        self.started_us.get_or_insert(now_us);
+        self.figures.pending = pending.unwrap_or(self.figures.pending);
+        let first_us = rows.first().map(|first| first.due.at_us).into_iter().chain(self.keyless.first_due_us()).min();
+        if self.turns.next_tenant().is_some() {
             // Other tenants have timers left, and perhaps older ones.
-            timers.look_by(mono_us);
+            self.look_by(mono_us);
         } else {
-            timers.figures.overdue_us = first_us.map_or(0, |first_us| now_us.abs_diff(first_us));
+            self.figures.overdue_us = first_us.map_or(0, |first_us| now_us.abs_diff(first_us));
         }
-        timers.turns.advance(&rows, more && timers.mode == TimerMode::Firing);
+        self.turns.advance(&rows, more && self.mode == TimerMode::Firing);
         if is_shared {
-            timers.look_by(mono_us + INTERVAL_SHARED_US);
+            self.look_by(mono_us + INTERVAL_SHARED_US);
         } else if !rows.is_empty() || !upcoming.is_empty() {
-            timers.look_by(mono_us + INTERVAL_ALONE_US);
+            self.look_by(mono_us + INTERVAL_ALONE_US);
         }
-        if timers.mode != TimerMode::Firing {
+        if self.mode != TimerMode::Firing {
             if !rows.is_empty() || !upcoming.is_empty() {
-                timers.look_by(mono_us + RETRY_US);
+                self.look_by(mono_us + RETRY_US);
             }
             return;
         }
-        rows.iter().filter(|row| keyless::lacks_key(row)).for_each(|row| timers.wait_for_key(row, mono_us));
-        rows.retain(|row| !timers.keyless.has(row));
+        rows.iter().filter(|row| keyless::lacks_key(row)).for_each(|row| self.wait_for_key(row, mono_us));
+        rows.retain(|row| !self.keyless.has(row));
         let jitter_us = (core.draw() % JITTER_US).cast_signed();
         let mut next_us = Vec::new();
         let mut wait_for = |due: Due, turn_us: i64| {
@@ -279,19 +278,18 @@ impl Timers {
         }
         let more = tally.more || !tally.waiting.is_empty();
         let (random, is_shared, mono_us) = (core.draw(), core.is_store_shared(), core.mono_us);
-        let timers = &mut *self;
-        timers.round = Round::Idle;
+        self.round = Round::Idle;
         if any_done {
-            timers.losses = timers.losses.saturating_sub(1);
+            self.losses = self.losses.saturating_sub(1);
         } else if any_lost {
-            timers.losses = (timers.losses + 1).min(HALVINGS_MAX + 1);
+            self.losses = (self.losses + 1).min(HALVINGS_MAX + 1);
         }
-        if is_shared && any_lost && !any_done && timers.losses > 1 {
-            timers.look_us = Some(mono_us + random % (u64::from(timers.losses) * LOSS_PAUSE_US));
+        if is_shared && any_lost && !any_done && self.losses > 1 {
+            self.look_us = Some(mono_us + random % (u64::from(self.losses) * LOSS_PAUSE_US));
         } else if any_lost || more && any_done {
-            timers.look_by(mono_us);
+            self.look_by(mono_us);
         } else if any_failed {
-            timers.look_by(mono_us + RETRY_US);
+            self.look_by(mono_us + RETRY_US);
         }
     }
 

@@ -5,8 +5,13 @@ use queen_model::{
     store::{StoreFailure, Work},
 };
 
-use super::{Transactions, bundles::BundlePlan, locks::letters_removed, transaction::Stage};
-use crate::features::{Core, FeatureJob, FeatureOp, timers::Timers};
+use super::{
+    Transactions,
+    bundles::BundlePlan,
+    locks::letters_removed,
+    transaction::{Stage, TransactionOp},
+};
+use crate::features::{Core, FeatureJob, timers::Timers};
 
 impl Transactions {
     /// Commits the next bundles, if there are any and a commit may start.
@@ -63,7 +68,7 @@ impl Transactions {
                     for op in members {
                         if is_alone || !matches!(failure, StoreFailure::Refused(_)) {
                             core.fail(op, &failure);
-                        } else if let Some(FeatureOp::Transaction(tx)) = core.ops.feature(op) {
+                        } else if let Some(tx) = TransactionOp::of(&mut core.ops, op) {
                             tx.alone = true;
                         }
                     }
@@ -98,7 +103,7 @@ impl Transactions {
             core.keys_written(&member.keys);
             letters_removed(core, &member.letters);
             self.unlock(core, member.locks);
-            if let Some(FeatureOp::Transaction(tx)) = core.ops.feature(member.op) {
+            if let Some(tx) = TransactionOp::of(&mut core.ops, member.op) {
                 tx.committed(now_us, own, own_numbers);
                 if tx.firing.is_none() {
                     timers.count_ops(&member.timers);
@@ -131,7 +136,7 @@ impl Transactions {
             if let Some((_, BundlePart::Letter(letter))) = culprit.filter(|(owner, _)| *owner == index) {
                 letters_removed(core, &member.letters[letter..=letter]);
             }
-            let Some(FeatureOp::Transaction(tx)) = core.ops.feature(member.op) else {
+            let Some(tx) = TransactionOp::of(&mut core.ops, member.op) else {
                 self.unlock(core, member.locks);
                 continue;
             };
