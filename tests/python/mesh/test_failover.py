@@ -167,7 +167,7 @@ def test_a_reply_that_is_confirmed_early_is_still_checked(tmp_path, database):
 class Firewall(contextlib.ExitStack):
     """Brokers whose connections to each other pass relays: one for each direction of the mesh, and one for each HTTP port."""
 
-    def __init__(self, directory, count):
+    def __init__(self, directory, count, **settings):
         super().__init__()
         meshes, ports = mesh_settings([f"queen-{at}" for at in range(count)]), free_ports(count)
         pairs = itertools.permutations(range(count), 2)
@@ -177,7 +177,7 @@ class Firewall(contextlib.ExitStack):
         for at, (mesh, port) in enumerate(zip(meshes, ports, strict=True)):
             peers = peer_list(relay.port for (dialer, _), relay in self.mesh.items() if dialer == at)
             own = {"PORT": str(port), "QUEEN_MESH_PEERS": peers, "QUEEN_MESH_ADVERTISE_HOST": "127.0.0.2"}
-            self.nodes.append(self.enter_context(Broker(directory / str(at), settings=mesh | own | PATIENT)))
+            self.nodes.append(self.enter_context(Broker(directory / str(at), settings=mesh | own | PATIENT | settings)))
         wait_for_members(self.nodes)
 
     def stall(self, stalled_s, running_s=0, times=1):
@@ -274,7 +274,7 @@ async def test_false_alarms_about_a_consumers_broker_reorder_no_busy_queue(tmp_p
             await producer.call("unserved", 0, deadline=0.1)
 
     heard.set()
-    with Firewall(tmp_path, 3) as firewall:
+    with Firewall(tmp_path, 3, QUEEN_DATA_SHARDS="2") as firewall:
         for relay in firewall.mesh[1, 0], firewall.mesh[1, 2]:
             relay.send_request = lambda connection, data: heard.wait() and connection.server.sendall(data)
         queues = [queue_of(firewall.nodes[0]) for _ in range(12)]
