@@ -142,6 +142,7 @@ fn send_to_listener(data: &[u8]) {
                     }
                 }
             }
+            Some(AcceptedEvent::EndWait { .. }) => {}
             Some(AcceptedEvent::Cancel { id }) => assert!(open_requests.contains(&id)),
             Some(AcceptedEvent::Settled(claim) | AcceptedEvent::Requeue(claim)) => {
                 assert!(std::mem::take(&mut claims[claim]), "claim {claim} ended twice");

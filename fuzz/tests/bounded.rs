@@ -6,6 +6,7 @@ use std::{
     sync::atomic::{AtomicUsize, Ordering},
 };
 
+use queen_model::homes::{HomeAnswer, HomeAsk};
 use queen_testing::Random;
 
 /// One of the seeds with up to six changes: changed bytes, inserted words of the format, and copied pieces of itself
@@ -316,6 +317,16 @@ fn spans_keep_their_meaning_when_they_are_stored_again() {
         &[b"\x02\x05\x02\0\0\0\x01\x01\x03\0\x02\x80\x01", b"\x01\0\x09\0\x01\x030123456789abcdef\x7e\x3c"],
         &[b"\0", b"\x01", b"\xff\xff\xff\xff"],
     );
+}
+
+#[test]
+fn requests_and_answers_of_homes_stay_the_same_when_they_are_sent_again() {
+    let push = b"\x01tenant-sixteen-b\x01\x01q\x01p\x03\0\x011\0\0\0\x07\x02\x01\x04\0\0\0\0";
+    let pop = b"\x02tenant-sixteen-b\0\x01q\x01g\x01\0\x01\x64\0\0\x01\x01\0\0\0\0\0\x07\x02\0\x01\x01\0\x03\0\0";
+    let popped =
+        b"\x02tenant-sixteen-b\x01g\0\x01\x01q\x01ppartition-id-16b\x01\0\0\0\0\0\0\x01\x05\x02\x03\0\x011\0\0\0\0";
+    assert!(HomeAsk::read(push).and(HomeAsk::read(pop)).and(HomeAnswer::read(popped)).is_some());
+    run(queen_fuzz::homes, &[push, pop, popped, b"\x03\x01\0\0\0\0\x01"], &[b"\0", b"\x01", b"\xff\xff\xff\xff\x0f"]);
 }
 
 #[test]

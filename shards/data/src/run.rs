@@ -68,6 +68,7 @@ pub async fn run(mut init: ShardInit, stop: impl Future<Output = ()>, listening:
     rt::spawn_local(Rc::clone(&peers).follow_members()).detach();
     if shard.node.cluster.is_some() {
         rt::spawn_local(Rc::clone(&peers).hand_over()).detach();
+        rt::spawn_local(Rc::clone(&peers).follow_routes()).detach();
         rt::spawn_local(Rc::clone(&peers).refresh_declarations()).detach();
         rt::spawn_local(Rc::clone(&edge).replicate_slas()).detach();
     }

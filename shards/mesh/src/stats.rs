@@ -33,7 +33,7 @@ impl FrameKind {
         match message {
             Message::Available(_) => Self::Available,
             Message::Heartbeat | Message::View(_) => Self::Heartbeat,
-            Message::Dirty(_) => Self::Dirty,
+            Message::Dirty(_) | Message::Shared(_) => Self::Dirty,
             Message::Leaving => Self::Leaving,
             Message::ConfigSet(_) | Message::ConfigDelete(_) | Message::HasUsers(_) => Self::Config,
             Message::EphemeralAdmin(..) => Self::EphemeralAdmin,

@@ -20,7 +20,6 @@ from own_client import echo, patient, running
 from queen_client import Error
 from raw_http import ask, connect, send
 from rembus_link import OK, Link
-from shipped import code_block
 from three_brokers import Cluster
 from tls_brokers import TlsBroker
 from users import Caller
@@ -188,24 +187,6 @@ def test_with_tls_it_uses_only_brokers_with_the_right_certificate(start_proxy, t
         with contextlib.closing(HTTPSConnection("localhost", port, timeout=TIMEOUT_S, context=tls)) as connection:
             connection.request("GET", "/readyz")
             assert connection.getresponse().status in statuses
-
-
-@full
-@pytest.mark.parametrize("kind", ["haproxy"])
-def test_the_manuals_backend_for_pushes_keeps_each_partition_at_one_broker(start_proxy):
-    def add_backend(text):
-        frontend, _, backend = text.partition("backend brokers\n    balance leastconn\n")
-        rule = "    use_backend pushes if { path /api/v1/push }\n"
-        return text.replace(frontend, frontend + rule) + code_block("deploy.md", "http-buffer-request") + backend
-
-    def respond(request):
-        return Response(200, {}, str(request.server.port).encode())
-
-    with HttpServer(respond) as first, HttpServer(respond) as second, HttpServer(respond) as third:
-        proxy = start_proxy(first.url, second.url, third.url, change=add_backend)
-        bodies = [{"items": [{"queue": "q", "partition": str(number)}]} for number in range(30)]
-        reached = [{send(proxy, "push", body).json for _ in range(3)} for body in bodies]
-    assert {len(ports) for ports in reached} == {1} and len(set.union(*reached)) == 3
 
 
 class Traffic:

@@ -66,13 +66,15 @@ def test_all_brokers_show_the_same_sums(start_cluster, store):
     eventually("one history", lambda: len({str(busy_seconds(view(node, holds=is_complete))) for node in nodes}) == 1)
     report = view(nodes[0])
     own = [member["status"] for member in report["members"]]
-    assert [status["messages"]["pushed"] for status in own] == [1, 2, 4]
+    pushed = [status["messages"]["pushed"] for status in own]
+    # On one database, messages count at their queue's home.
+    assert sum(pushed) == 7 if store else pushed == [1, 2, 4]
     # The p99 of seven requests is the slowest one, which an average of percentiles would hide.
     assert (report["latency"]["requests"]["p99Us"] or 0) == max(status["latency"]["requests"]["p99Us"] or 0 for status in own)
     last_ms = report["history"]["timeMs"][-1]
     view(nodes[1], f"{LIVE}&sinceMs={last_ms}", lambda later: later["history"]["timeMs"][:1] == [last_ms + 1000])
     local, relayed = view(nodes[0], "/api/v1/live"), view(nodes[0], "/api/v1/live?member=c")
-    assert [(of["serverId"], of["messages"]["pushed"], "cluster" in of) for of in (local, relayed)] == [("a", 1, False), ("c", 4, False)]
+    assert [(of["serverId"], of["messages"]["pushed"], "cluster" in of) for of in (local, relayed)] == [("a", pushed[0], False), ("c", pushed[2], False)]
     text = output(Cli(nodes[0].url), "status", "--cluster", "-o", "table")
     assert re.search(r"3 of 3 answered.*Pushed +7\n.*\nc +http.* %", text, re.DOTALL), text
 

@@ -95,8 +95,7 @@ def test_runs_go_on_when_a_broker_is_killed(site, queens):
     eventually("the first node to list all three", lambda: passes(start(site, "push", only_first))["plan"]["replicas"] == 3)
     runs = [("https", "push-pop --partitions 24"), ("kafka", "push-pop --partitions 24")]
     runs += [("https", scenario) for scenario in ("push-pop --driver durable", "durable-push", "jobs")]
-    for report in through_a_kill(site, queens, runs)[:2]:
-        assert report["gap"]["length_us"] > 1e6
+    assert all(report["seconds"][-2]["received"] > 0 for report in through_a_kill(site, queens, runs))
 
 
 @pytest.mark.full

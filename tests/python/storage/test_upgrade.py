@@ -12,6 +12,7 @@ from cluster_views import LIVE, SLOW, output, view
 from command import Cli
 from conftest import TIMEOUT_S, Broker, eventually
 from encrypted_queues import KEY, OLD_KEY, configure, messages
+from homes import find_home, workers
 from job_site import HOUR_MS, SWITCH, Jobs, names
 from kafka_batches import Record, batch
 from kafka_compaction import EAGER, read
@@ -362,7 +363,22 @@ def test_a_release_writes_the_same_partition(older, start_node, database):
     nodes = start_mesh(start_node, database, [older, None, None])
     # A push to 0.3 can lose every race until the others have finished, which has to be before it times out.
     assert all(compete_with_pushes(nodes, 1500))
-    assert nodes[1].metric("queen_store_moved_appends_total")
+    assert any(node.metric("queen_store_moved_appends_total") for node in nodes[1:])
+
+
+@releases("LAST_RELEASE")
+@pytest.mark.parametrize("lease_mode", ["partition", "message"])
+def test_a_release_serves_a_queue_that_has_a_home_among_the_others(older, start_node, database, lease_mode):
+    nodes = start_mesh(start_node, database, [older, None, None])
+    brokers = [Jobs(node.url) for node in nodes]
+    brokers[0].configure(leaseMode=lease_mode)
+    find_home(nodes[1:])
+    pushed = [f"job-{number}" for number in range(900)]
+    for at in range(0, 900, 30):
+        brokers[at // 30 % 3].push(*pushed[at : at + 30], partition=str(at))
+    with workers(nodes, 3) as done:
+        eventually("all jobs", lambda: len(done) >= 900)
+    assert sorted(name for name, _ in done) == sorted(pushed) and {at for _, at in done} == {0, 1, 2}
 
 
 @releases("BEFORE_LEASES")

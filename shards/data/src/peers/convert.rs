@@ -44,6 +44,7 @@ pub(crate) fn access_to(ask: &peer::Ask) -> Option<Access> {
         | peer::Ask::Chunk(_)
         | peer::Ask::Inquire { .. }
         | peer::Ask::Knows { .. }
+        | peer::Ask::Durable(_)
         | peer::Ask::Report(_) => None,
     }
 }

@@ -122,6 +122,8 @@ pub(crate) struct Link {
 /// Receives the answer to a request.
 #[derive(Default)]
 struct Slot {
+    /// Whether its claim is confirmed as soon as its answer is read, before the client can have it.
+    confirms: bool,
     answer: Cell<Option<Result<Answer, ConnectionLost>>>,
     waker: Cell<Option<Waker>>,
 }
@@ -225,6 +227,12 @@ impl Link {
         wakers.for_each(rt::wake_within_budget);
     }
 
+    /// Whether a part of a large answer has arrived since then.
+    pub(super) fn is_receiving_since(&self, then: Instant) -> bool {
+        self.silent_since.get() > then
+            && self.connection.borrow().as_ref().is_some_and(|open| open.unfinished_bytes() > 0)
+    }
+
     /// Whether answers are due and nothing has arrived for `time`.
     pub(super) fn is_silent_for(&self, time: Duration) -> bool {
         let waits = self.connection.borrow().as_ref().is_some_and(|connection| connection.outstanding() > 0);
@@ -238,7 +246,7 @@ impl Link {
         if connection.outstanding() == 0 {
             self.silent_since.set(Instant::now());
         }
-        let slot = Rc::<Slot>::default();
+        let slot = Rc::new(Slot { confirms: matches!(request.ask, Ask::Durable(_)), ..Slot::default() });
         let id = connection.request(request, Rc::clone(&slot)).map_err(|unsent| match unsent.error {
             SendError::NotUp => self.unreachable(),
             error @ (SendError::TooLarge | SendError::Field(_)) => ApiError::new(
@@ -358,6 +366,11 @@ impl OutstandingRequest {
 
     pub(super) fn link(&self) -> Rc<Link> {
         Rc::clone(&self.link)
+    }
+
+    /// Has a durable pop answered now.
+    pub(super) fn end_wait(&self) {
+        self.link.with_connection(self.generation, |connection| connection.end_wait(self.id));
     }
 
     /// The claim on the messages in the answer. Call this once, after taking an answer that has a claim.
@@ -504,7 +517,11 @@ impl LinkDriver<'_> {
     fn poll(&mut self, cx: &mut Context<'_>, until_credited: bool) -> Poll<io::Result<()>> {
         while self.link.wake.poll_wait(cx).is_ready() {}
         loop {
-            ready!(self.receive(cx))?;
+            if self.receive(cx)?.is_pending() {
+                // Confirmations go out before the tasks run that the answers have woken.
+                self.write(cx)?;
+                return Poll::Pending;
+            }
             // The peer accepts requests once it has sent credits.
             let is_credited = self.link.connection.borrow().as_ref().is_some_and(|connection| connection.credit() > 0);
             self.write(cx)?;
@@ -549,7 +566,11 @@ impl LinkDriver<'_> {
                     coop::spend(FRAME_UNITS);
                     self.link.silent_since.set(Instant::now());
                     self.link.probed_at.set(None);
-                    if let Some(DialingEvent::Answer { token, answer, .. }) = event {
+                    if let Some(DialingEvent::Answer { id, token, mut answer }) = event {
+                        if let (true, Answer::Popped { messages, .. }) = (token.confirms, &mut answer) {
+                            self.link.connection.borrow_mut().iter_mut().for_each(|connection| connection.settled(id));
+                            answer = Answer::Replied(std::mem::take(messages));
+                        }
                         token.put(Ok(answer));
                     }
                 }

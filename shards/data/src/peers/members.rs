@@ -36,6 +36,7 @@ impl Peers {
                 self.note_previous_owners(before.as_deref(), &members);
                 self.lost_members.update(before.as_deref(), &members, Instant::now());
                 self.links.update(&self, &members);
+                self.update_candidates();
                 // A member that is gone may not have announced its last changes.
                 if before.is_some_and(|before| {
                     before.members.iter().any(|former| !members.members.iter().any(|member| member.is_same(former)))

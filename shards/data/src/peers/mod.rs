@@ -11,6 +11,7 @@
 //! - Operations on a whole queue go to all members ([`broadcast`]): resets, [`declarations`], and listings
 //!   ([`shares`]).
 //! - The two ends of a call send each other [`notices`]. Replies follow an inbox that the members have left behind ([`moved_inbox`]).
+//! - Durable queues that several nodes use have [`homes`].
 //! - Views of the whole cluster ask each member for [`reports`].
 //!
 //! Declarations pass through here on a single node as well. The HTTP handlers and the shard's pump call this layer
@@ -25,6 +26,7 @@ mod deferrals;
 mod detours;
 mod dial;
 mod handover;
+mod homes;
 mod inbox;
 mod intake;
 mod link;
@@ -55,6 +57,7 @@ pub(crate) use self::convert::access_to;
 pub(crate) use self::{
     acks::AckOwner,
     convert::peer_refusal,
+    homes::HomedRequest,
     inbox::InboxRequest,
     moved_inbox::is_offer,
     reports::{Missing, Reporter},
@@ -80,6 +83,7 @@ pub(crate) struct Peers {
     detours: Detours,
     declarations: Declarations,
     inbox_holders: InboxHolders,
+    homes: homes::Homes,
     /// The pops that wait at another node, and take turns at a [`local_watch`].
     local_watches: WaitLists<GroupKey>,
     /// The number of connections that are links of other nodes. They stay open until the process ends.
@@ -103,6 +107,7 @@ impl Peers {
             detours: Detours::default(),
             declarations: Declarations::default(),
             inbox_holders: InboxHolders::default(),
+            homes: homes::Homes::default(),
             local_watches: WaitLists::default(),
             accepted_links: Cell::new(0),
             unconfirmed: Cell::new(0),

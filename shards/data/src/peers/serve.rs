@@ -22,6 +22,7 @@ use queen_coop as coop;
 use queen_fabric::{ShardId, port::Reply as ShardReply};
 use queen_ids::{PartitionKey, TenantId};
 use queen_listener::net::stream::Stream;
+use queen_model::id::hash_of_id;
 use queen_runtime::{self as rt, Notify, Task, timeout};
 use queen_wire::{
     http::Request as HttpRequest,
@@ -33,6 +34,7 @@ use super::{
     DEFAULT_PARTITION, Owner, PATH, Reporter, administer, convert,
     deferrals::Barrier,
     detours::{self, Alarms},
+    homes::serve::ForwardedRequests,
     is_offer,
     link::SILENCE_TIMEOUT,
     pipe::{FRAME_UNITS, Pipe},
@@ -65,6 +67,8 @@ struct AcceptedLink {
     connection: RefCell<Accepted<DeliveryClaim>>,
     /// The tasks that wait for answers, by the request's number, and whether each is a worker's pop. Dropping a task cancels the request.
     tasks: RefCell<HashMap<u32, (Task<()>, bool)>>,
+    /// The durable requests among them.
+    forwarded: Rc<ForwardedRequests>,
     /// The pieces of partitions that have arrived so far.
     pieces: RefCell<Pieces>,
     /// Notified when there is something to send.
@@ -93,6 +97,7 @@ async fn serve_link(peers: &Rc<Peers>, reporter: Rc<dyn Reporter>, stream: &mut 
         reporter,
         connection: RefCell::new(Accepted::new(secret.clone(), id, rt::random::salt(), Limits::default())),
         tasks: RefCell::default(),
+        forwarded: ForwardedRequests::new(peers),
         pieces: RefCell::default(),
         wake: Notify::default(),
         lacks_users: Cell::new(false),
@@ -122,7 +127,9 @@ async fn serve_link(peers: &Rc<Peers>, reporter: Rc<dyn Reporter>, stream: &mut 
                 }
                 peers.link_is_accepted();
                 let mut alarms = Alarms::new(peers, link.dialer.take());
+                let mut watch = pin!(link.forwarded.watch(|| is_output_full(&link.connection)));
                 poll_fn(|cx| {
+                    let Poll::Pending = watch.as_mut().poll(cx);
                     if alarms.has_new(cx) {
                         link.turn_workers_away();
                     }
@@ -223,10 +230,12 @@ impl AcceptedLink {
                 Read::Frame { consumed, event } => {
                     start += consumed;
                     coop::spend(FRAME_UNITS);
+                    self.forwarded.note_frame();
                     match event {
                         None => {}
                         Some(AcceptedEvent::Proved(peer)) => {
                             self.lacks_users.set(peer.lacks_users);
+                            self.forwarded.origin.set(hash_of_id(peer.server_id.as_bytes()));
                             self.dialer.set(peer.server_id);
                             self.dialled.set(peer.dialled);
                             is_authenticated = true;
@@ -235,8 +244,10 @@ impl AcceptedLink {
                         Some(AcceptedEvent::Cancel { id }) => {
                             // Dropping the task cancels the request at the shard.
                             drop(self.tasks.borrow_mut().remove(&id));
+                            self.forwarded.cancel(id);
                             self.answer(id, Answer::Cancelled);
                         }
+                        Some(AcceptedEvent::EndWait { id }) => self.forwarded.end_wait(id),
                         Some(AcceptedEvent::Settled(claimed)) => {
                             self.peers.count_unconfirmed(-1);
                             claimed.confirm(&self.peers);
@@ -266,6 +277,16 @@ impl AcceptedLink {
             }),
             Ok(Dispatch::Task(answer)) => self.spawn(id, false, async move |link| link.answer(id, answer.await)),
             Ok(Dispatch::Answer(answer)) => self.answer(id, answer),
+            Ok(Dispatch::Durable(bytes)) => {
+                let weak = Rc::downgrade(self);
+                let served = self
+                    .forwarded
+                    .serve(id, bytes, move || weak.upgrade().is_some_and(|link| is_output_full(&link.connection)));
+                self.spawn(id, false, async move |link| match served.await {
+                    (bytes, Some(claimed)) => link.deliver(id, bytes, claimed),
+                    (bytes, None) => link.answer(id, Answer::Replied(bytes)),
+                });
+            }
             Err(error) => self.refuse(id, &error),
         }
     }
@@ -314,6 +335,7 @@ impl AcceptedLink {
                 }
                 Ok(Dispatch::Task(answer)) => return self.answer(id, answer.await),
                 Ok(Dispatch::Answer(answer)) => return self.answer(id, answer),
+                Ok(Dispatch::Durable(_)) => unreachable!("only ephemeral requests are deferred"),
                 Err(error) => return self.refuse(id, &error),
             }
         }
@@ -343,6 +365,9 @@ impl AcceptedLink {
             && !matches!(request.ask, Ask::Chunk(_) | Ask::Inquire { .. })
         {
             return Err(ApiError::ignores_cluster_users());
+        }
+        if let Ask::Durable(bytes) = request.ask {
+            return Ok(Dispatch::Durable(bytes));
         }
         if let Ask::Report(ask) = request.ask {
             return Ok(Dispatch::Task(Box::pin(reports::serve(Rc::clone(&self.reporter), tenant, ask))));
@@ -430,13 +455,7 @@ impl AcceptedLink {
                     Answer::Popped { messages: messages.take_json(), has_claim: false }
                 }
                 PopResult { messages: Some(mut messages), claim: Some(claim) } => {
-                    let claimed = DeliveryClaim::OtherShard(claim, follow);
-                    let delivered = self.connection.borrow_mut().deliver(id, messages.take_json(), claimed);
-                    match delivered {
-                        Ok(()) => self.peers.count_unconfirmed(1),
-                        Err((_, claimed)) => claimed.requeue(&self.peers),
-                    }
-                    return self.wake.notify();
+                    return self.deliver(id, messages.take_json(), DeliveryClaim::OtherShard(claim, follow));
                 }
             },
             protocol::Answer::Replied(payload) => Answer::Replied(payload),
@@ -470,6 +489,16 @@ impl AcceptedLink {
         self.answer(id, answer);
     }
 
+    /// Answers with messages whose claim waits for the other node's confirmation.
+    fn deliver(&self, id: u32, messages: Vec<u8>, claimed: DeliveryClaim) {
+        let delivered = self.connection.borrow_mut().deliver(id, messages, claimed);
+        match delivered {
+            Ok(()) => self.peers.count_unconfirmed(1),
+            Err((_, claimed)) => claimed.requeue(&self.peers),
+        }
+        self.wake.notify();
+    }
+
     fn answer(&self, id: u32, answer: Answer) {
         // An error needs nothing more: the request was cancelled, or the peer gets a refusal instead of the answer.
         let _error = self.connection.borrow_mut().answer(id, answer);
@@ -479,6 +508,7 @@ impl AcceptedLink {
     /// Cancels all requests at the end of the connection, and requeues the messages of unconfirmed deliveries.
     fn end(&self) {
         drop(self.tasks.take());
+        self.forwarded.requeue_unconfirmed();
         let ended = self.connection.replace(Accepted::new(
             self.peers.node.cluster.as_ref().expect("links exist only in a cluster").secret(),
             "",
@@ -498,6 +528,8 @@ pub(super) enum Dispatch {
     Shard(OwnerReply, Option<ParkedPermit>),
     /// A future that produces the answer. It runs as a task of this shard.
     Task(Pin<Box<dyn Future<Output = Answer>>>),
+    /// The store role serves it.
+    Durable(Vec<u8>),
     /// It is answered already.
     Answer(Answer),
     /// It is dispatched again when the barrier is ready.

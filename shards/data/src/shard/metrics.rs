@@ -48,6 +48,11 @@ pub(crate) struct Counters {
     pub(crate) durable_popped: u64,
     /// Acks that were accepted.
     pub(crate) durable_acked: u64,
+    /// Durable requests that were sent to a home, and those that it has not served.
+    pub(crate) durable_forwarded: u64,
+    pub(crate) durable_repeated: u64,
+    /// How often a home was given up.
+    pub(crate) homes_lost: u64,
     /// Transactions that were committed, and those that were rolled back.
     pub(crate) transactions: [u64; 2],
     pub(crate) keys: KeyCounts,

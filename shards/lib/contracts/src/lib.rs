@@ -2,6 +2,7 @@
 
 pub mod control;
 pub mod features;
+pub mod homes;
 pub mod lock_lines;
 pub mod mesh;
 pub mod meters;

@@ -7,6 +7,7 @@ use queen_fabric::{budget::PoolPermit, port::Protocol};
 use queen_ids::{QueueKey, TenantId};
 use queen_model::{
     groups::GroupsRequest,
+    homes::{Pulse, Terms},
     id::LeaseId,
     key::{Change, Expiry, KeyName, KeyOp},
     leases::Holder,
@@ -176,6 +177,18 @@ pub enum StoreAsk {
     Log(Box<Request>),
     /// Serve a push that may be spooled. Answered by [`StoreAnswer::Log`] or [`StoreAnswer::Spooled`].
     Push(Box<PushRequest>),
+    /// Serve a request for a queue that has a [home](queen_model::homes). Answered by [`StoreAnswer::Log`].
+    /// The number tells its first broker from others, and is 0 for this one.
+    Homed(Box<(Request, Terms, u64)>),
+    /// Send this broker's pulse. Answered at once, by [`StoreAnswer::Pulse`].
+    Pulse,
+    /// Send the routes as soon as their version is not `seen`. Answered by [`StoreAnswer::Routes`].
+    WatchRoutes {
+        /// The version that the asker has, or 0 if it has none.
+        seen: u64,
+    },
+    /// Count messages that a home has stored for a client of this broker. Answered at once, by [`StoreAnswer::Counted`].
+    CountForwarded(Box<(TenantId, DurableUsage)>),
     /// Change or read switches and grants. Answered by [`StoreAnswer::Control`].
     Control(Box<ControlAsk>),
     /// Send the switches and grants as soon as the role knows a version other than `seen`. That may be never;
@@ -212,6 +225,17 @@ pub enum StoreAsk {
     LockLine(Box<crate::lock_lines::LineAsk>),
 }
 
+impl StoreAsk {
+    /// A durable request, with its terms if it has any.
+    #[must_use]
+    pub fn on_terms(request: Request, terms: Option<Terms>) -> Self {
+        match (request, terms) {
+            (request, Some(terms)) => Self::Homed(Box::new((request, terms, 0))),
+            (request, None) => Self::Log(Box::new(request)),
+        }
+    }
+}
+
 impl From<AnyRead> for StoreAsk {
     fn from(query: AnyRead) -> Self {
         Self::Read(Box::new(query))
@@ -239,6 +263,12 @@ pub enum StoreAnswer {
     Declarations(Vec<Declaration>),
     /// The answer to a durable request. The receiver keeps the room for as long as nothing else counts the answer's memory.
     Log(Box<Answer>, PoolPermit),
+    /// `None` if this broker cannot be a home now.
+    Pulse(Option<Box<Pulse>>),
+    /// `None` if no other broker can use the database.
+    Routes(Option<Arc<crate::homes::Routes>>),
+    /// The messages are counted.
+    Counted,
     /// A push went to the spool.
     Spooled(SpoolOutcome),
     /// The switches and grants.

@@ -19,6 +19,7 @@
 use std::collections::VecDeque;
 
 use queen_model::{
+    homes::Terms,
     id::Uuid,
     request::Answer,
     row::QueueRow,
@@ -190,6 +191,19 @@ impl<F: Feature> Core<F> {
 
     pub(crate) fn now_us(&self) -> i64 {
         self.clock.now_us(self.mono_us)
+    }
+
+    /// The terms of an operation whose queue has a home.
+    pub(crate) fn terms(&self, key: OpKey) -> Option<&Terms> {
+        self.ops.get(key)?.terms.as_deref()
+    }
+
+    /// Whether it is too late for a push or a pop of another broker. An ack is safe at any time, because it names its lease.
+    pub(crate) fn is_stale(&self, key: OpKey) -> bool {
+        self.terms(key)
+            .and_then(|terms| terms.until_us)
+            .is_some_and(|until_us| until_us < self.clock.latest_us(self.mono_us))
+            && matches!(self.ops[key].kind, Kind::Push(_) | Kind::Pop(_))
     }
 
     pub(crate) fn now_s(&self) -> u64 {

@@ -197,3 +197,12 @@ pub struct Revocation {
     /// Its partitions.
     pub partitions: Vec<PartitionId>,
 }
+
+impl Revocation {
+    /// That of a pop's lease in one partition.
+    #[must_use]
+    pub fn of_pop(tenant: TenantId, group: &Arc<str>, id: LeaseId, partition: PartitionId) -> Self {
+        let lease = LeaseKey { taken_us: id.v7_ms().unwrap_or(0).cast_signed() * 1000, id };
+        Self { tenant, group: Arc::clone(group), lease, partitions: vec![partition] }
+    }
+}

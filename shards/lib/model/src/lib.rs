@@ -18,6 +18,7 @@ pub mod expiries;
 pub mod groups;
 pub mod health;
 pub mod histogram;
+pub mod homes;
 pub mod id;
 pub mod jumps;
 pub mod kafka;

@@ -152,6 +152,19 @@ pub struct PushRequest {
     pub parts: Vec<PushPart>,
 }
 
+impl PushRequest {
+    /// Its queue, if a [home](crate::homes) may store it. A large push gains nothing from sharing a commit.
+    #[must_use]
+    pub fn queue_for_home(&self) -> Option<&Arc<str>> {
+        const PARTS_MAX: usize = 64;
+        const BYTES_MAX: usize = 32 * 1024;
+        let queue = &self.parts.first().filter(|_| self.parts.len() <= PARTS_MAX)?.queue;
+        let is_plain = self.parts.iter().all(|part| part.queue == *queue && part.batches.is_empty());
+        (is_plain && self.parts.iter().map(|part| part.records.bytes.len()).sum::<usize>() <= BYTES_MAX)
+            .then_some(queue)
+    }
+}
+
 /// The part of a push that goes to one partition.
 #[derive(Debug)]
 pub struct PushPart {
@@ -196,7 +209,7 @@ impl PushPart {
 pub type QueueIds = HashMap<Arc<str>, QueueId>;
 
 /// A pop.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct PopRequest {
     /// The tenant.
     pub tenant: TenantId,
@@ -236,6 +249,18 @@ pub struct PopRequest {
 }
 
 impl PopRequest {
+    /// Its queue and its partition, if a [home](crate::homes) may serve it. Without a lease, its messages would be lost with the
+    /// answer.
+    #[must_use]
+    pub fn queue_for_home(&self) -> Option<(&Arc<str>, Option<&str>)> {
+        match &self.scope {
+            _ if self.auto_ack || self.leasing == Leasing::Partition => None,
+            Scope::Queue(queue) => Some((queue, None)),
+            Scope::Partition(queue, partition) => Some((queue, Some(partition))),
+            Scope::Discover { .. } => None,
+        }
+    }
+
     /// The most bytes of its payloads, where any answer may have `bytes_max`.
     #[must_use]
     pub fn bytes_within(&self, bytes_max: usize) -> usize {
@@ -313,6 +338,8 @@ pub struct Popped {
     pub skipped: u64,
     /// A partition and the offset in it at which the group stands before a damaged segment, if the pop has found nothing.
     pub damage: Option<Box<(PartitionId, u64)>>,
+    /// How many other pops its [share](crate::homes::Share) had when it was answered, from all brokers.
+    pub share_pops: u32,
 }
 
 /// The size of a message's metadata in a response, without the names of its partition and its group.

@@ -229,6 +229,8 @@ pub enum Load {
         since_us: i64,
         /// Maximum number of rows in each list. One that has as many may lack others.
         limit: u32,
+        /// The store may leave out the segments of other queues than these.
+        queues: Option<Vec<QueueId>>,
     },
 }
 
@@ -378,6 +380,9 @@ pub struct Batch {
     /// Whether the store should upload the bodies to its bucket, and commit only their rows. Such a batch is large, and has
     /// nothing but segments of one queue with [direct writes](QueueOptions::direct_writes).
     pub is_direct: bool,
+    /// The store's time after which it skips the whole batch. A [home](crate::homes) that has hung must not claim messages for pops
+    /// that have gone elsewhere.
+    pub until_us: Option<i64>,
 }
 
 /// A segment to append. The store skips it if the partition is gone, if the newest segment does not end at `base`, or

@@ -61,7 +61,7 @@ impl Server {
         use AnyWrite as W;
         let next_loader = || &self.loaders[self.next_loader.replace((self.next_loader.get() + 1) % LOADERS)];
         match job {
-            Job::Log(Work::Load(_)) | Job::Read(R::GetQueueRow(_)) => next_loader(),
+            Job::Log(Work::Load(_)) | Job::Read(R::GetQueueRow(_) | R::FindTaggedLeases(_)) => next_loader(),
             // Every cycle of a stream waits for these.
             Job::Read(R::GetStream(_) | R::FindStream(_) | R::ReadStateStamps(_)) => next_loader(),
             Job::Read(read @ R::ReadState(_)) if read.size() == Size::Page => next_loader(),
@@ -146,8 +146,8 @@ async fn execute(session: &Session, server: &Server, job: &Job) -> Result<Output
         Job::Log(Work::Load(Load::CatchUp(asked))) => {
             Done::Loaded(Loaded::CaughtUp(Box::new(catch_up::run(session, keys, asked).await?)))
         }
-        &Job::Log(Work::Load(Load::Changed { since_us, limit })) => {
-            Done::Loaded(changes::since(session, &server.safe_time, since_us, limit).await?)
+        Job::Log(Work::Load(Load::Changed { since_us, limit, queues })) => {
+            Done::Loaded(changes::since(session, &server.safe_time, *since_us, *limit, queues.as_deref()).await?)
         }
         Job::Log(Work::Load(load)) => Done::Loaded(opened(keys, load::load(session, load).await?).await?),
         Job::Log(Work::Create(creates)) => Done::Created(create::create(session, creates).await?),

@@ -14,6 +14,7 @@ mod dormant_limits;
 mod encryption;
 mod features;
 mod health_log;
+mod homes;
 mod leaders;
 mod lock_lines;
 mod meters;
@@ -23,6 +24,7 @@ mod positions;
 mod queries;
 mod queue_findings;
 mod recount;
+mod shared_queues;
 mod spool;
 mod storage_quota;
 mod survey;
@@ -194,6 +196,7 @@ struct Role {
     switches: Option<(bool, bool)>,
     timer_mode: Option<TimerMode>,
     peers: Option<Peers>,
+    homes: Option<homes::Homes>,
     has_tenants: bool,
     /// The timeout for requests that the log does not handle.
     timeout: Duration,
@@ -246,6 +249,7 @@ impl Role {
         log.set_retention_interval(micros(config.retention_interval), 0);
         let reconcile_interval = config.reconcile_interval.max(RECONCILE_MIN);
         let control = ControlState::new(control, database.is_shared().then_some(reconcile_interval));
+        let homes = (database.is_shared() && peers.is_some()).then(|| homes::Homes::new(&config));
         let health = database.health();
         on_event(event_of(&health));
         let mut dormant_limits = DormantLimits::new();
@@ -278,6 +282,7 @@ impl Role {
             switches: None,
             timer_mode: None,
             peers: peers.map(Peers::new),
+            homes,
             has_tenants: config.has_tenants,
             timeout: config.request_timeout,
             health,
@@ -298,6 +303,7 @@ impl Role {
             for (job, outcome) in outcomes {
                 self.log.done(job, outcome.map(Output::take::<Work>), self.now_us());
                 self.admission.job_ended(job);
+                self.homes.iter_mut().for_each(homes::Homes::note_outcome);
                 self.encryption.job_ended(job, &self.database);
             }
         }
@@ -311,11 +317,14 @@ impl Role {
         pauses.repeat(|| self.port.poll_incoming(cx).map(|incoming| self.on_incoming(incoming)).is_ready());
         self.apply_switches();
         let spool = self.turn_spool(cx);
+        // Before any answer, so that a client's next request finds the new routes.
+        self.publish_routes();
         self.log.turn(self.now_us());
         self.database.set_step_rows(self.log.step_rows());
         for (job, work) in self.log.take_work() {
             coop::spend(ENVELOPE_UNITS);
             if let Some(work) = self.admission.keep_load(job, work) {
+                self.with_homes(|homes, now_us| homes.note_work(&work, now_us));
                 self.encryption.start(job, work, self.failovers, &self.database);
             }
         }
@@ -323,11 +332,12 @@ impl Role {
         for (tenant, queue) in self.log.reports_mut().take_found_queues() {
             self.note_queue(Some(tenant), &queue);
         }
-        for (caller, answer) in self.log.take_answers() {
+        for (caller, mut answer) in self.log.take_answers() {
             coop::spend(ENVELOPE_UNITS);
             match caller {
                 Caller::Shard(ticket) => {
                     self.operations.remove(&ticket);
+                    self.with_homes(|homes, now_us| homes.note_answer(ticket, &mut answer, now_us));
                     self.count_growth(ticket, &answer);
                     self.lock_lines.end_request(ticket, &self.port);
                     let room = self.admission.room_of(ticket, &answer);
@@ -368,6 +378,7 @@ impl Role {
             let warning = queen_model::kafka::routing::HIDDEN_WARNING;
             tracing::warn!(queue = &*queue, partition = &*partition, %tenant, "a message was pushed or scheduled, but {warning}");
         }
+        let routes = self.publish_routes().map(|at_us| self.started + Duration::from_micros(at_us));
         more |= self.exchange_with_peers(cx, pauses);
         if self.control.due().is_some_and(|due| due <= Instant::now()) {
             // This finds changes of other brokers even if their messages were lost.
@@ -387,7 +398,8 @@ impl Role {
         let hints = self.peers.as_ref().and_then(Peers::due);
         let (control, room) = (self.control.due(), self.admission.due());
         let lines = self.lock_lines.turn(&self.port);
-        let due = [log_time, control, features, keys, surveys, overview, hints, timeout, standby, spool, room, lines];
+        let due =
+            [log_time, routes, control, features, keys, surveys, overview, hints, timeout, standby, spool, room, lines];
         self.deadline.set(due.iter().flatten().min().copied());
         more |= self.deadline.poll(cx).is_ready() || self.database.has_new();
         if more {
@@ -418,6 +430,7 @@ impl Role {
                 let (mut ends, mut queues) = (Vec::new(), Vec::new());
                 for place in places {
                     self.note_queue(place.tenant, &place.queue);
+                    self.note_hint(&place);
                     match peers::partition_of(&place).zip(place.end) {
                         Some(end) => ends.push(end),
                         None => queues.push(place.queue_name()),
@@ -429,6 +442,7 @@ impl Role {
                 }
             }
             Message::Dirty(mut candidates) => {
+                candidates.iter().for_each(|candidate| self.note_hint(&candidate.place));
                 for Candidate { place, group } in candidates.extract_if(.., |candidate| candidate.place.wants_turn) {
                     if let Some(partition) = peers::partition_of(&place) {
                         self.log.on_turn_wanted(&partition, group.as_deref(), self.now_us());
@@ -441,6 +455,7 @@ impl Role {
                 self.note_queue(queue.tenant, &queue.queue);
                 self.on_remote_change(PeerHint::Changed, [queue])
             }
+            Message::Shared(notice) => self.with_homes(|homes, now_us| homes.queues.apply(notice, now_us)),
             Message::Maintenance(on) => self.on_remote_switch(Switch::PushMaintenance, on),
             Message::PopMaintenance(on) => self.on_remote_switch(Switch::PopMaintenance, on),
             Message::Heartbeat
@@ -518,6 +533,16 @@ impl Role {
             Incoming::Ask { ticket, ask } => match ask {
                 StoreAsk::Log(request) => self.submit(ticket, *request),
                 StoreAsk::Push(push) => self.on_push(ticket, *push),
+                StoreAsk::Homed(homed) => self.serve_homed(ticket, *homed),
+                StoreAsk::Pulse => {
+                    let pulse = self.pulse().map(Box::new);
+                    self.port.answer(ticket, StoreAnswer::Pulse(pulse));
+                }
+                StoreAsk::WatchRoutes { seen } => self.watch_routes(ticket, seen),
+                StoreAsk::CountForwarded(used) => {
+                    self.usage.count_forwarded(used.0, used.1);
+                    self.port.answer(ticket, StoreAnswer::Counted);
+                }
                 StoreAsk::Read(read) => self.admit_read(ticket, read),
                 StoreAsk::Groups(request) => self.admit_groups(ticket, request),
                 StoreAsk::Write(write) => {
@@ -586,6 +611,7 @@ impl Role {
         if let Some(why) = self.encryption.refusal(&request) {
             return self.port.answer(ticket, StoreAnswer::Unavailable(why));
         }
+        self.with_homes(|homes, now_us| homes.note_request(&request, 0, now_us));
         self.mark_limited(&mut request);
         self.admit_request(ticket, request);
     }

@@ -15,7 +15,7 @@ use std::{
 use queen_contracts::mesh::{MeshAnswer, MeshAsk, MeshProtocol, mesh_role_id};
 use queen_fabric::port::{Asked, Incoming, Port};
 use queen_log::{News, PartitionName};
-use queen_wire::mesh::{Candidate, Message, PLACES_PER_FRAME, PartitionHint, QueueName};
+use queen_wire::mesh::{Candidate, Message, PLACES_PER_FRAME, PartitionHint, QueueName, SharedQueue};
 
 /// The maximum number of partitions in the gathered news. Any beyond that are dropped and counted, and other brokers
 /// find them at their next check.
@@ -84,6 +84,15 @@ impl Peers {
             News::Deleted { tenant, queue } => {
                 self.changes.push_back(Message::ConfigDelete(QueueName::of(tenant, &queue)));
             }
+        }
+    }
+
+    /// Queues a notice of a queue's home.
+    pub(super) fn announce(&mut self, notice: SharedQueue) {
+        if self.changes.len() < CHANGES_MAX / 2 {
+            self.changes.push_back(Message::Shared(notice));
+        } else {
+            self.dropped += 1;
         }
     }
 

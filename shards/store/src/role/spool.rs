@@ -170,6 +170,11 @@ impl Role {
         Conditions { is_maintenance, is_away: matches!(self.health, Health::Disconnected(_)) }
     }
 
+    /// Whether the database takes pushes, and no spooled one has to go first.
+    pub(super) fn are_pushes_stored(&self) -> bool {
+        self.health == Health::Connected && self.spool.is_empty() && self.spool.held.is_empty()
+    }
+
     /// Takes a push that may be spooled.
     pub(super) fn on_push(&mut self, ticket: Ticket, push: PushRequest) {
         if let Some(why) = self.encryption.refusal_of_push(&push) {

@@ -108,6 +108,11 @@ impl UsageState {
         (messages.bytes > 0).then_some((tenant, messages, bytes))
     }
 
+    /// Counts a push that a home has stored.
+    pub(super) fn count_forwarded(&mut self, tenant: TenantId, messages: DurableUsage) {
+        self.add(tenant, messages).push(messages.bytes);
+    }
+
     /// Takes back the messages of a request that was refused, unless their count has been written meanwhile.
     pub(super) fn refund(&mut self, tenant: TenantId, messages: DurableUsage) {
         self.tenants.entry(tenant).and_modify(|state| state.unwritten = state.unwritten - messages);

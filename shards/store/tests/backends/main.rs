@@ -4,6 +4,7 @@
 mod beside;
 mod cluster;
 mod control;
+mod homes;
 mod locks;
 mod mode;
 mod plans;

@@ -144,6 +144,7 @@ fn outcomes_of_batches_are_right_when_connections_are_cut() {
                             movable: Vec::new(),
                             may_be_cached: false,
                             is_direct: false,
+                            until_us: None,
                             appends: vec![large],
                             cursors: vec![write],
                             dead: Vec::new(),
@@ -233,6 +234,7 @@ fn two_brokers_on_one_partition_never_both_write_and_never_deadlock() {
                     movable: Vec::new(),
                     may_be_cached: false,
                     is_direct: false,
+                    until_us: None,
                     appends: turned.iter().map(|partition| append(partition, round, round + 1)).collect(),
                     cursors: turned
                         .iter()
@@ -307,7 +309,7 @@ fn an_open_transaction_holds_back_the_safe_time() {
             rt::sleep(Duration::from_millis(20)).await;
         }
         let stamp_us = rig.append(&partition, 0, 1).await.expect("stored");
-        let safe = async || match rig.load(Load::Changed { since_us: i64::MAX, limit: 10_000 }).await {
+        let safe = async || match rig.load(Load::Changed { since_us: i64::MAX, limit: 10_000, queues: None }).await {
             Loaded::Changed { safe_us, .. } => safe_us,
             other => panic!("{other:?}"),
         };
@@ -332,7 +334,7 @@ fn a_snapshot_holds_back_the_safe_time_only_if_it_may_be_a_brokers() {
             std::io::Write::write_all(client.stdin.as_mut().expect("stdin is piped"), sql.as_bytes())
                 .expect("psql reads")
         };
-        let times = async || match rig.load(Load::Changed { since_us: i64::MAX, limit: 0 }).await {
+        let times = async || match rig.load(Load::Changed { since_us: i64::MAX, limit: 0, queues: None }).await {
             Loaded::Changed { now_us, safe_us, .. } => (now_us, safe_us),
             other => panic!("{other:?}"),
         };
@@ -361,7 +363,7 @@ fn each_kind_of_change_is_found_alone_and_an_old_horizon_moves_without_any() {
     let handle = database.clone();
     rig::run(async move || {
         let rig = rig_on(init.start(), &handle);
-        let changes = async |since_us| match rig.load(Load::Changed { since_us, limit: 10_000 }).await {
+        let changes = async |since_us| match rig.load(Load::Changed { since_us, limit: 10_000, queues: None }).await {
             Loaded::Changed { now_us, safe_us, partitions, starts, queues, dropped, groups } => {
                 (now_us, safe_us, partitions.len() + starts.len() + queues.len() + dropped.len() + groups.len())
             }

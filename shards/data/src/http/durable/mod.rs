@@ -42,6 +42,7 @@ mod topics;
 mod traces;
 mod transaction;
 
+use crate::peers::HomedRequest;
 use std::{
     pin::Pin,
     rc::Rc,
@@ -155,6 +156,8 @@ struct Stored {
 /// Where an answer comes from.
 enum Source {
     Own(Asked<StoreProtocol>),
+    /// The home of its queue, which may be this broker.
+    Home(HomedRequest),
     /// A read that serves other clients too.
     Shared(Receiver<SharedList>),
 }
@@ -177,9 +180,13 @@ impl StoreWork for Stored {
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Box<dyn StoreResult>> {
-        let list = match &mut self.source {
-            Source::Own(asked) => {
-                let answer = ready!(Pin::new(asked).poll(cx)).answer;
+        let answer = match &mut self.source {
+            Source::Own(asked) => Ok(ready!(Pin::new(asked).poll(cx)).answer),
+            Source::Home(homed) => Ok(ready!(homed.poll(cx))),
+            Source::Shared(list) => Err(ready!(Pin::new(list).poll(cx)).expect("its task runs as long as the shard")),
+        };
+        let list = match answer {
+            Ok(answer) => {
                 self.charge.settle(|| is_refusal(&answer));
                 match answer {
                     StoreAnswer::Log(answer, room) => return Poll::Ready(Box::new(self.answered(*answer, room))),
@@ -195,7 +202,7 @@ impl StoreWork for Stored {
                     queried => shared(queried),
                 }
             }
-            Source::Shared(list) => ready!(Pin::new(list).poll(cx)).expect("its task runs as long as the shard"),
+            Err(list) => list,
         };
         Poll::Ready(Box::new(match list {
             Ok((output, room)) => {
@@ -219,8 +226,10 @@ impl StoreWork for Stored {
             Plan::Topic(plan) => Some(or_refusal(self.edge.topic_now(plan))),
             plan => {
                 self.plan = Some(plan);
-                if let Source::Own(asked) = &mut self.source {
-                    asked.cancel();
+                match &mut self.source {
+                    Source::Own(asked) => asked.cancel(),
+                    Source::Home(homed) => homed.end_wait(),
+                    Source::Shared(_) => {}
                 }
                 None
             }
@@ -445,8 +454,11 @@ impl Edge {
     /// Sends a request to the store role. The connection waits for the answer even if the client disconnects.
     fn ask_store(self: &Rc<Self>, request: Request, plan: Plan) -> Result<Box<Stored>, ApiError> {
         let items = items_of(&request);
-        let asked = self.store.ask(StoreAsk::Log(Box::new(request)))?;
-        Ok(self.store_work(Source::Own(asked), items, plan, None))
+        let source = match self.peers.send_home(request) {
+            Ok(homed) => Source::Home(homed),
+            Err(request) => Source::Own(self.store.ask(StoreAsk::Log(Box::new(request)))?),
+        };
+        Ok(self.store_work(source, items, plan, None))
     }
 
     /// Sends a request that may wait at the store role for a long time, which takes a permit.
@@ -460,8 +472,11 @@ impl Edge {
             Request::TaggedTopic(topic) => topic.max_wait_ms,
             _ => 0,
         };
-        let asked = self.store.ask_parked(request)?;
-        Ok(Work::Stored(self.store_work(Source::Own(asked), items, plan, Some((permit, wait_ms)))))
+        let source = match self.peers.send_home(request) {
+            Ok(homed) => Source::Home(homed),
+            Err(request) => Source::Own(self.store.ask_parked(request)?),
+        };
+        Ok(Work::Stored(self.store_work(source, items, plan, Some((permit, wait_ms)))))
     }
 
     fn store_work(
@@ -510,13 +525,18 @@ impl Edge {
         plan: Plan,
     ) -> HandlerResult {
         let items = items_of(&request);
-        let ask = match (request, &plan) {
-            (Request::Push(push), Plan::Push(plan)) if plan.may_spool => StoreAsk::Push(Box::new(push)),
-            (request, _) => StoreAsk::Log(Box::new(request)),
-        };
         call.guard.checklist.require_all()?;
-        let (asked, charge) = self.store.write(admission, ask)?;
-        let mut stored = self.store_work(Source::Own(asked), items, plan, None);
+        let (source, charge) = match self.peers.send_home(request) {
+            Ok(homed) => (Source::Home(homed), admission.sent()),
+            Err(request) => {
+                let ask = match (request, &plan) {
+                    (Request::Push(push), Plan::Push(plan)) if plan.may_spool => StoreAsk::Push(Box::new(push)),
+                    (request, _) => StoreAsk::Log(Box::new(request)),
+                };
+                self.store.write(admission, ask).map(|(asked, charge)| (Source::Own(asked), charge))?
+            }
+        };
+        let mut stored = self.store_work(source, items, plan, None);
         (stored.viewer, stored.charge) = (self.node.config.has_job_options.then(|| Viewer::of(call)), charge);
         Ok(call.pending(Work::Stored(stored)))
     }

@@ -200,6 +200,12 @@ fn durable_families(page: &mut Page, node: &Node, shards: &[Observation]) {
     page.sample(name, &[("verb", &"pushed")], sum(|shard| shard.counters.durable_pushed));
     page.sample(name, &[("verb", &"popped")], sum(|shard| shard.counters.durable_popped));
     page.sample(name, &[("verb", &"acked")], sum(|shard| shard.counters.durable_acked));
+    let help = "Durable requests that were sent to their queue's home at another broker.";
+    page.single("queen_durable_forwarded_total", help, sum(|shard| shard.counters.durable_forwarded));
+    let help = "Those of them that the home has declined or not answered, and that were served elsewhere.";
+    page.single("queen_durable_repeated_total", help, sum(|shard| shard.counters.durable_repeated));
+    let help = "How often a shard has stopped forwarding to a broker, because that was silent, stopping or without its database.";
+    page.single("queen_durable_homes_lost_total", help, sum(|shard| shard.counters.homes_lost));
     let name = "queen_durable_transactions_total";
     page.family(name, "counter", "HTTP transactions and stream cycles, by result.");
     page.sample(name, &[("result", &"committed")], sum(|shard| shard.counters.transactions[0]));

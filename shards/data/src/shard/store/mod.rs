@@ -7,6 +7,7 @@ use futures_util::FutureExt;
 use queen_contracts::{
     DurableUsage,
     control::Control,
+    homes::Routes,
     observation::{StoreObservation, TransactionCounts},
     queries::{AnyRead, Output, Query, Size},
     spool::SpoolOutcome,
@@ -41,6 +42,8 @@ pub(crate) struct StoreLane {
     port: Port<StoreProtocol>,
     /// Whether the shard's own request about switches and grants is unanswered, which it nearly always is.
     is_watching_control: Cell<bool>,
+    /// The same for its request about routes.
+    is_watching_routes: Cell<bool>,
     lists: SharedReads<AnyRead, SharedList>,
     group_lists: SharedReads<GroupsRequest, SharedList>,
 }
@@ -77,6 +80,7 @@ impl StoreLane {
         Self {
             port,
             is_watching_control: Cell::new(false),
+            is_watching_routes: Cell::new(false),
             lists: SharedReads::default(),
             group_lists: SharedReads::default(),
         }
@@ -119,6 +123,24 @@ impl StoreLane {
     /// [`ParkedPermit`](crate::shard::pending::ParkedPermit).
     pub(crate) fn ask_parked(&self, request: Request) -> Result<Asked<StoreProtocol>, ApiError> {
         Ok(self.port.ask_parked(self.role(), without_messages(StoreAsk::Log(Box::new(request)))?))
+    }
+
+    /// Sends a request that has been admitted, here or at its first broker. One that `waits` takes no credit.
+    pub(crate) fn ask_admitted(&self, ask: StoreAsk, waits: bool) -> Result<Asked<StoreProtocol>, ApiError> {
+        if waits { Ok(self.port.ask_parked(self.role(), ask)) } else { self.send(ask) }
+    }
+
+    /// Waits for a version of the routes other than `seen`. `None` if there never are any.
+    pub(crate) async fn routes_after(&self, seen: u64) -> Option<Arc<Routes>> {
+        self.is_watching_routes.set(true);
+        let answer = self.port.ask_parked(self.role(), StoreAsk::WatchRoutes { seen }).await.answer;
+        self.is_watching_routes.set(false);
+        payload_of!(StoreAnswer::Routes, answer)
+    }
+
+    /// Reports the messages that a home has stored for a client.
+    pub(crate) fn count_forwarded(&self, tenant: TenantId, messages: DurableUsage) {
+        drop(self.port.ask_parked(self.role(), StoreAsk::CountForwarded(Box::new((tenant, messages)))));
     }
 
     /// Sends a request without a credit, so that it gets through while the store has too much to do. The caller limits
@@ -207,10 +229,15 @@ impl StoreLane {
         self.ask(StoreAsk::WatchControl { seen: u64::MAX })
     }
 
-    /// The lane's counters. The shard's own request about switches and grants does not count as unanswered.
+    /// The lane's counters. The shard's own requests about switches, grants and routes do not count as unanswered.
     pub(crate) fn counters(&self) -> PortCounters {
         let counters = self.port.counters();
-        PortCounters { unanswered: counters.unanswered - usize::from(self.is_watching_control.get()), ..counters }
+        PortCounters {
+            unanswered: counters.unanswered
+                - usize::from(self.is_watching_control.get())
+                - usize::from(self.is_watching_routes.get()),
+            ..counters
+        }
     }
 
     /// Makes messages that did not reach their client available again, before their lease expires.

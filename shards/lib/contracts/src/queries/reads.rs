@@ -8,6 +8,7 @@ use queen_model::{
     clearance::Clearance,
     encryption::{KeyId, KeyTable},
     groups::{Positions, PositionsPage, SplitRetries},
+    homes::LeaseTag,
     id::{LeaseId, PartitionId, QueueId},
     kafka::{
         group_json::TopicOffsets,
@@ -70,6 +71,8 @@ crate::queries! {
     ListLeases { filter: Arc<LeaseFilter>, after: u64, limit: u32 } -> Option<LeasePage> as Size::Page;
     /// Those of these leases that no longer hold anything in their partition.
     FindEndedLeases { leases: Vec<(LeaseId, PartitionId)> } -> Vec<(LeaseId, PartitionId)> as Size::Page;
+    /// The leases of a group that have these tags, each with a partition of the queue in which it holds something.
+    FindTaggedLeases { tenant: TenantId, queue: Arc<str>, group: Arc<str>, tags: Vec<LeaseTag> } -> Vec<(LeaseId, PartitionId)> as Size::Page;
 
     /// Traces, oldest first, and the number of all that match. The page ends once its data has more than `max_bytes`.
     FindTraces { tenant: TenantId, filter: TraceFilter, page: Page, max_bytes: usize, clearance: Clearance }

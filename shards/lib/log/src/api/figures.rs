@@ -63,6 +63,18 @@ impl<T: Copy> Log<T> {
         self.core.clock.is_known().then(|| self.core.clock.now_us(mono_us))
     }
 
+    /// The same, and it has the time read if that is unknown or old, or with `rereads`.
+    pub fn read_store_time_us(&mut self, rereads: bool, mono_us: u64) -> Option<i64> {
+        let core = &mut self.core;
+        core.mono_us = mono_us;
+        if !core.clock.is_known() {
+            core.read_horizon();
+        } else if rereads || core.clock.is_old(mono_us) {
+            core.read(queen_model::store::Load::Clock);
+        }
+        self.store_time_us(mono_us)
+    }
+
     /// The size of the segments that have left the cache and are still in memory.
     pub fn evicted_bytes(&mut self) -> usize {
         self.core.cache.evicted_bytes()

@@ -11,7 +11,7 @@ use std::mem;
 
 use queen_model::{
     request::Answer,
-    store::{Done, JobId, Load, StoreFailure, Work},
+    store::{Done, JobId, StoreFailure, Work},
 };
 
 use crate::{
@@ -70,9 +70,8 @@ impl<T: Copy> Log<T> {
         if !core.clock.is_known() {
             // No lease can be judged before the store's time is known.
             let is_wanted = core.ops.has_ready() || features.first_due_us().is_some_and(|due_us| due_us <= mono_us);
-            if is_wanted && core.clock.begin_request() {
-                // Read the horizon first, so that all rows are read after it.
-                core.start(Job::Horizon, Work::Load(Load::Changed { since_us: i64::MAX, limit: 0 }));
+            if is_wanted {
+                core.read_horizon();
             }
             return;
         }
@@ -117,7 +116,7 @@ impl<T: Copy> Log<T> {
         self.features.emit(core);
         core.emit_losses();
         core.emit_read_ahead();
-        core.start_refresh();
+        core.start_refresh(self.features.retention.follows_appends() || self.features.bounds.follows_appends());
         self.features.emit_own(core);
         core.evict();
         core.shrink_events();

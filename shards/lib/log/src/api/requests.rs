@@ -4,6 +4,7 @@ use std::{mem, ops::ControlFlow, sync::Arc};
 
 use queen_coop as coop;
 use queen_model::{
+    homes::Terms,
     leases::Revocation,
     request::{Answer, Failure, Popped, PushRequest, Request},
     row::QueueRow,
@@ -154,6 +155,19 @@ impl<T: Copy> Log<T> {
         key
     }
 
+    /// The same for a request whose queue has a [home](queen_model::homes).
+    pub fn submit_on_terms(&mut self, token: T, mut request: Request, terms: Terms, mono_us: u64) -> OpKey {
+        if let Request::Push(push) = &mut request {
+            let hashes = push.parts.iter_mut().flat_map(|part| &mut part.records.hashes).enumerate();
+            hashes.filter(|(_, hash)| **hash == 0).for_each(|(index, hash)| *hash = terms.token(index));
+        }
+        let key = self.submit(token, request, mono_us);
+        if let Some(op) = self.core.ops.get_mut(key) {
+            op.terms = Some(Box::new(terms));
+        }
+        key
+    }
+
     /// Cancels an operation whose client is gone. A pop or a fetch that waits for messages is answered without any. A
     /// pop whose claims are being committed is answered when that is done, and with autoAck when they are
     /// taken back. All other operations run to their end.
@@ -193,6 +207,9 @@ impl<T: Copy> Log<T> {
                     return StepResult::Pending;
                 }
             }
+        }
+        if core.is_stale(key) {
+            return Failure::Unavailable("its first broker may have served it by now".into()).into();
         }
         if let Some(step) = core.await_answer_room(key) {
             return step;

@@ -73,14 +73,30 @@ impl<F: Feature> Core<F> {
         since_us: i64,
         counts: impl Fn(i64) -> bool,
     ) -> Lookup {
+        self.find_hash(op, key, (hash_of_id(id), Some(id)), since_us, counts)
+    }
+
+    /// The same by the id's hash. Without an id, that is a [token](queen_model::homes::Terms::token).
+    pub(crate) fn find_hash(
+        &self,
+        op: OpKey,
+        key: PartitionSlot,
+        (hash, id): (u64, Option<&[u8]>),
+        since_us: i64,
+        counts: impl Fn(i64) -> bool,
+    ) -> Lookup {
         let partition = &self.cache[key];
         let segment_at = |from| crate::reads::read_ahead::segment_at(partition.id, from);
         let look_at = |offset, since_us| match partition.segment(offset).map(|cached| &cached.segment) {
-            Some(segment) if !segment.has_id(offset, id, partition.number) => None,
+            Some(segment)
+                if !id.map_or(segment.hole_at(offset).is_none(), |id| segment.has_id(offset, id, partition.number)) =>
+            {
+                None
+            }
             Some(segment) => at_if_within(segment, offset, since_us, &counts),
             None => (!self.is_absent(op, &segment_at(offset))).then(|| Lookup::Need(segment_at(offset))),
         };
-        if let Some(offset) = std::str::from_utf8(id).ok().and_then(|id| offset_of_message_id(id, partition.number))
+        if let Some(offset) = id.and_then(|id| offset_of_message_id(str::from_utf8(id).ok()?, partition.number))
             && (partition.log_start..partition.next).contains(&offset)
         {
             // It may be a message id. Messages that are identified by it are in no index.
@@ -88,8 +104,7 @@ impl<F: Feature> Core<F> {
                 return found;
             }
         }
-        let hash = hash_of_id(id);
-        let made_us = time_of_id(id);
+        let made_us = id.and_then(time_of_id);
         let since_us = made_us.map_or(since_us, |made_us| since_us.max(made_us - partition.ahead_us - CLOCK_SKEW_US));
         let index = &partition.index;
         let probe = self.probe(op, key).filter(|probe| probe.below >= index.from());

@@ -3,6 +3,7 @@
 use queen_coop as coop;
 use queen_ids::TenantId;
 use queen_model::{
+    homes::VALID_US,
     id::Uuid,
     record::{Records, decode},
     request::{Answer, Failure, PushPart, PushPartResult, PushRequest, Pushed},
@@ -67,6 +68,10 @@ impl<F: Feature> Core<F> {
                     push.parts[index] = PartState::Done { number: 0, messages: Vec::new() };
                     push.left -= 1;
                 }
+                PartCheck::Ready(partition, _) if !self.could_be_repeated(key, partition, &part.records) => {
+                    return Failure::Unavailable("the queue's deduplication window is too short for a home".into())
+                        .into();
+                }
                 PartCheck::Ready(partition, known) if !part.batches.is_empty() => {
                     stalled |= self.step_pushed_batches(key, push, index, partition, &known);
                 }
@@ -109,6 +114,14 @@ impl<F: Feature> Core<F> {
             return StepResult::Answer(Answer::Pushed(results));
         }
         if stalled { self.ops.unfinished(key) } else { StepResult::Pending }
+    }
+
+    /// Whether the first broker would find these messages, if they are forwarded and it has to repeat them.
+    fn could_be_repeated(&self, key: OpKey, partition: PartitionSlot, records: &Records) -> bool {
+        self.terms(key).is_none_or(|terms| terms.until_us.is_none())
+            || self.cache.queue_of(partition).row.options.dedup_window_s * 1_000_000
+                >= self.config.timeout_us.cast_signed() + 2 * VALID_US
+            || (0..records.len()).all(|index| records.get(index).id.is_none())
     }
 
     fn check_part(&mut self, key: OpKey, tenant: TenantId, part: &PushPart) -> PartCheck {
@@ -174,7 +187,9 @@ impl<F: Feature> Core<F> {
     ) -> Option<Vec<Option<(u64, i64)>>> {
         let queue = self.cache[partition].queue;
         let window_us = self.cache[queue].row.options.dedup_window_s * 1_000_000;
-        if window_us == 0 || records.hashes.iter().all(|&hash| hash == 0) {
+        // The other attempt of a push is no older than the first.
+        let sent_us = self.terms(key).map(|terms| terms.sent_us - CLOCK_SKEW_US);
+        if window_us == 0 && sent_us.is_none() || records.hashes.iter().all(|&hash| hash == 0) {
             return Some(vec![None; records.len()]);
         }
         let has_time = |index| records.get(index).id.and_then(time_of_id).is_some();
@@ -197,7 +212,9 @@ impl<F: Feature> Core<F> {
             Some(at) => self.ops[key].originals.swap_remove(at),
             None => Originals { partition: row.id, forgotten_by: row.forgotten_by, found: Default::default() },
         };
-        self.cache.forget_ids_before(partition, first_us.saturating_sub(window_us));
+        if window_us > 0 {
+            self.cache.forget_ids_before(partition, first_us.saturating_sub(window_us));
+        }
         let mut known = vec![None; records.len()];
         let mut indexes: Option<Load> = None;
         let mut waits = false;
@@ -206,14 +223,18 @@ impl<F: Feature> Core<F> {
                 continue;
             }
             let record = records.get(index);
-            let id = record.id.expect("a record with a hash has an id");
-            let since_us = record.pushed_us().unwrap_or(now_us).saturating_sub(window_us);
+            let since_us = match (record.id, sent_us) {
+                (None, Some(sent_us)) => sent_us,
+                _ if window_us == 0 => continue,
+                _ => record.pushed_us().unwrap_or(now_us).saturating_sub(window_us),
+            };
+            let kept = record.id.and_then(|id| originals.found.get(id)).filter(|(_, stamp_us)| *stamp_us >= since_us);
             let until_us = record.pushed_us().map_or(i64::MAX, |pushed_us| pushed_us.saturating_add(window_us));
-            match self.find_id(key, partition, id, since_us, |pushed_us| (since_us..=until_us).contains(&pushed_us)) {
+            match self.find_hash(key, partition, (records.hashes[index], record.id), since_us, |pushed_us| {
+                (since_us..=until_us).contains(&pushed_us)
+            }) {
                 Lookup::At { offset, stamp_us } => *known = Some((offset, stamp_us)),
-                Lookup::Need(_) if originals.found.get(id).is_some_and(|&(_, stamp_us)| stamp_us >= since_us) => {
-                    *known = Some(originals.found[id]);
-                }
+                Lookup::Need(_) if kept.is_some() => *known = kept.copied(),
                 Lookup::NotFound => {}
                 Lookup::Need(load @ Load::Indexes { .. }) => {
                     // The read that goes back the furthest serves all records.
@@ -373,14 +394,14 @@ impl AppendPlan {
         }
         let (hash, encoded) = (records.hashes[index], records.encoded(index));
         if hash != 0 {
-            let id = records.get(index).id.expect("a record with a hash has an id");
+            let id = records.get(index).id;
             let duplicate =
-                self.ids.get(&hash).and_then(|at| at.iter().find(|&&at| at >= first && self.id_at(at) == Some(id)));
+                self.ids.get(&hash).and_then(|at| at.iter().find(|&&at| at >= first && self.id_at(at) == id));
             if let Some(&at) = duplicate {
                 return MessagePlan::SegmentDuplicate { offset: self.base + u64::from(at) };
             }
             self.ids.entry(hash).or_default().push(self.ends.len() as u32);
-            if let Some(made_us) = time_of_id(id) {
+            if let Some(made_us) = id.and_then(time_of_id) {
                 // Searches rely on how far the id is ahead of the timestamp. The floor keeps that true if the store's
                 // clock has been set back unnoticed.
                 self.ahead_us = self.ahead_us.max(made_us - now_us);

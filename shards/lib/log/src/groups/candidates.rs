@@ -14,6 +14,9 @@ impl<F: Feature> Core<F> {
         let queue = &self.cache[row.queue];
         self.moving.note_log_end((group, partition), row.readable_end());
         let availability = self.groups[group].availability(partition, row, queue, now_us);
+        if availability != Availability::Nothing && self.set_aside(group, partition) {
+            return;
+        }
         let ready = self.set_availability(group, partition, availability);
         self.recount_group(group);
         if ready {

@@ -9,6 +9,7 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use queen_coop as coop;
+use queen_model::homes::Share;
 use queen_model::{
     delay::Delay,
     row::{CursorRow, GroupRow},
@@ -53,6 +54,8 @@ pub(crate) struct Group {
     /// Removed partitions whose entries there wait for the [sweep](Self::sweep).
     dropped: Vec<usize>,
     pub(crate) timed: Timed,
+    /// The [share](super::shares) that its pops are limited to, and until which store time.
+    pub(crate) share: Option<(Share, i64)>,
     /// When the log's timer for this group fires.
     pub(crate) timer_us: Option<i64>,
     /// Pops that wait for any partition, the longest waiting first. May contain operations that are gone.
@@ -81,6 +84,8 @@ pub(crate) struct Cursor {
     enqueued: bool,
     /// Whether a page has brought it, and it has not had its turn since.
     pub(crate) awaits_turn: bool,
+    /// Whether it was left to another broker since a page last brought it.
+    pub(crate) is_aside: bool,
     /// How many claims in a row other brokers have preceded, while there were messages left.
     pub(crate) lost_claims: u8,
     /// The end of what this broker has delivered. The position forgets that when a retry takes a smaller batch.

@@ -7,6 +7,7 @@ pub(crate) mod group;
 mod members;
 mod queue_mode;
 mod scan;
+mod shares;
 pub(crate) mod timed;
 mod times;
 pub(crate) mod unread;

@@ -6,6 +6,7 @@ use std::{collections::VecDeque, hash::Hash, mem, sync::Arc};
 use queen_coop as coop;
 use queen_ids::TenantId;
 use queen_model::{
+    homes::Terms,
     id::{PartitionId, QueueId, Uuid},
     kafka::{groups::GroupId, transactions::TransactionalId},
     key::KeyName,
@@ -71,6 +72,8 @@ pub(crate) struct Op<F> {
     /// The originals of its duplicates that it has found before it had to wait for more.
     pub(crate) originals: Vec<Originals>,
     pub(crate) paced: Option<Box<PacedLoads>>,
+    /// Present if its queue has a home.
+    pub(crate) terms: Option<Box<Terms>>,
 }
 
 /// What an operation waits for.
@@ -204,6 +207,7 @@ impl<F> Operations<F> {
             probes: Vec::new(),
             originals: Vec::new(),
             paced: None,
+            terms: None,
         });
         OpKey { slot, serial }
     }

@@ -1,6 +1,7 @@
 //! The outcome of an append: its segment is cached and its pushes are answered, or they are planned again.
 
 use queen_model::{
+    homes::VALID_US,
     kafka::{
         request::BatchOffsets,
         transactions::{AbortedRange, Visibility},
@@ -49,8 +50,13 @@ impl<F: Feature> Core<F> {
         self.counters.messages_in += append.messages();
         let size = queen_sla::Size { bytes: append.bytes.len() as u64, messages: append.messages() };
         self.reports.meters().pushed(&self.cache.queue_of(key).row, size, self.mono_us);
-        if self.cache.queue_of(key).row.options.dedup_window_s > 0 {
+        let has_window = self.cache.queue_of(key).row.options.dedup_window_s > 0;
+        if has_window || self.is_store_shared() {
             self.cache.index_appended(key, append.base, stamp_us, &append.hashes);
+        }
+        if !has_window {
+            // They are only kept for requests that are repeated after a home has fallen silent.
+            self.cache.forget_ids_before(key, stamp_us - 4 * VALID_US);
         }
         append.ids.into_iter().for_each(|_| tick());
         let segment = append.bytes.into_segment(stamp_us);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use queen_model::{
+    homes::LeaseTag,
     request::{Acked, Answer, Popped, Run, Slice},
     row::Lease,
     store::{Committed, JobId, StoreFailure},
@@ -118,6 +119,8 @@ impl<F: Feature> Core<F> {
         let (latest_us, job) = (self.clock.latest_us(self.mono_us), self.jobs.current());
         let is_outdated = job <= self.groups[plan.group].changed_by;
         self.reports.add_changed(self.cache.queue_of(plan.partition).row.id);
+        // Its home would take the partition for leased when the next message comes.
+        let mut has_ended_homes_lease = false;
         let cursor = self.groups[plan.group].cursor(plan.partition);
         match now_us {
             Some(now_us) => {
@@ -125,6 +128,7 @@ impl<F: Feature> Core<F> {
                     && plan.lease.is_none_or(|lease| lease.id != ended.id)
                     && plan.spans.is_none()
                 {
+                    has_ended_homes_lease = LeaseTag::of(ended.id).home().is_some() && !self.leases.knows(ended.id);
                     self.leases.remove(ended.id, plan.id);
                     let is_taken = matches!(plan.purpose, WritePurpose::Claim | WritePurpose::Internal { .. });
                     if is_taken && ended.until_us <= now_us && next < run_end {
@@ -175,7 +179,10 @@ impl<F: Feature> Core<F> {
         }
         self.cursor_freed(plan.group, plan.partition);
         let is_delayed = plan.after.failures.delay.until_us > self.now_us();
-        if !claims && now_us.is_some() && (is_delayed || self.groups[plan.group].is_ready(plan.partition)) {
+        let share = self.groups[plan.group].share(self.now_us());
+        let is_left_to_me = share.is_some_and(|share| share.has(&self.cache[plan.partition].name));
+        let has_messages = !is_left_to_me && (is_delayed || self.groups[plan.group].is_ready(plan.partition));
+        if !claims && now_us.is_some() && (has_messages || has_ended_homes_lease) {
             // The lease has ended and there are messages, which pops on other brokers may want now or after the delay.
             self.tell_available(plan.partition);
         }

@@ -84,7 +84,8 @@ impl<F: Feature> Core<F> {
         let partition = self.put_partition(row, queue);
         let is_outdated = found.is_some_and(|row| row.lease.is_some()) && self.room.may_miss_extension(job);
         let (latest_us, cursor) = (self.clock.latest_us(self.mono_us), self.groups[group].cursor(partition));
-        if !cursor.busy && !matches!(cursor.state, CursorState::Row(_)) && cursor.confirmed_by < job && !is_outdated {
+        let is_kept = !std::mem::take(&mut cursor.is_aside) && matches!(cursor.state, CursorState::Row(_));
+        if !cursor.busy && !is_kept && cursor.confirmed_by < job && !is_outdated {
             match (found, &cursor.state) {
                 (Some(found), _) => self.groups[group].read_cursor(partition, found, latest_us, job),
                 (None, CursorState::Unread) => cursor.state = CursorState::Absent { start: None },

@@ -79,14 +79,16 @@ impl<F: Feature> Core<F> {
             let mut pops = group.parked.iter().rev().chain(group.pinned.get(&slot).into_iter().flatten());
             pops.any(|&pop| self.ops.get(pop).is_some())
         });
-        let mut readers: Vec<_> = waiting.map(|group| ReadFor::Group(&group.name)).collect();
+        let (leaving, waiting): (Vec<_>, Vec<_>) =
+            waiting.partition(|group| group.leaves(slot, &row.name, self.now_us()));
+        let mut readers: Vec<_> = waiting.into_iter().map(|group| ReadFor::Group(&group.name)).collect();
         // A watch covers the whole topic, but consumers may fetch this partition at another broker.
         let is_consumed = self.topics.is_watched(row.queue) && row.fetched_until >= row.stable();
         if is_consumed || self.waitlists.is_awaited(Awaited::Messages(slot)) {
             readers.push(ReadFor::Fetch(row.next));
         }
         if !(1..=GROUPS_MAX).contains(&readers.len()) {
-            return false;
+            return readers.is_empty() && !leaving.is_empty();
         }
         // The end of the append, or of the read in flight, comes back here.
         let awaits_append = row.inflight.any() && row.is_behind_hint();

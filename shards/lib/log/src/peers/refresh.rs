@@ -14,11 +14,14 @@ use queen_model::{
     store::{Load, Loaded, Work},
 };
 
+use super::starts::reads_partitions;
 use crate::{Core, Event, Feature, GroupSlot, Job, OpKey, QueueSlot, groups::Unread};
 
 /// Maximum number of cursors that one refresh reads again.
 pub(crate) const CURSORS_MAX: usize = 100;
 
+/// A refresh names at most this many queues.
+const QUEUES_MAX: usize = 256;
 /// For this time after a deletion, the store certainly reports the deleted partitions.
 const DELETIONS_KEPT_US: i64 = 50_000_000;
 
@@ -83,8 +86,8 @@ impl Refresh {
 }
 
 impl<F: Feature> Core<F> {
-    /// Starts a refresh, if one is due or an operation needs one.
-    pub(crate) fn start_refresh(&mut self) {
+    /// Starts a refresh, if one is due or an operation needs one. Without `needs_all_queues`, only the cached ones matter.
+    pub(crate) fn start_refresh(&mut self, needs_all_queues: bool) {
         let refresh = &mut self.refresh;
         let for_all = refresh.requested || refresh.due_us.is_some_and(|due_us| due_us <= self.mono_us);
         if refresh.in_flight || !for_all && refresh.queued_ops.is_empty() {
@@ -96,7 +99,20 @@ impl<F: Feature> Core<F> {
         self.refresh.waiting_ops = std::mem::take(&mut self.refresh.queued_ops);
         self.refresh.query_since_us = self.refresh.since_us;
         let since_us = self.refresh.since_us.expect("the horizon is read before anything else");
-        self.start(Job::Refresh, Work::Load(Load::Changed { since_us, limit: self.room.changes_max() as u32 }));
+        // A read in flight may bring another queue, as it was before this refresh.
+        let mut cached = self.cache.queues().map(|(_, queue)| queue.row.id);
+        let queues = (for_all && !needs_all_queues && self.jobs.oldest(reads_partitions).is_none())
+            .then(|| Vec::from_iter(cached.by_ref().take(QUEUES_MAX)));
+        let queues = queues.filter(|_| cached.next().is_none());
+        drop(cached);
+        self.start(Job::Refresh, Work::Load(Load::Changed { since_us, limit: self.room.changes_max() as u32, queues }));
+    }
+
+    /// Asks for the first horizon, unless that is under way. All rows are read after it.
+    pub(crate) fn read_horizon(&mut self) {
+        if self.clock.begin_request() {
+            self.start(Job::Horizon, Work::Load(Load::Changed { since_us: i64::MAX, limit: 0, queues: None }));
+        }
     }
 
     /// Sets the first horizon, before any row is read. Then asks the store for its time.
@@ -229,7 +245,8 @@ impl<F: Feature> Core<F> {
         let groups: Vec<GroupSlot> = waiting.map(|(key, _)| key).collect();
         let mut blocking = Vec::new();
         for &key in &groups {
-            let partitions = self.groups[key].timed.take_rereads(CURSORS_MAX - blocking.len());
+            let mut partitions = self.groups[key].timed.take_rereads(CURSORS_MAX - blocking.len());
+            partitions.retain(|&partition| !self.expects_ack(key, partition));
             blocking.extend(partitions.into_iter().map(|partition| self.cursor_load(key, partition)));
         }
         for load in blocking {

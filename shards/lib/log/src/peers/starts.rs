@@ -18,7 +18,7 @@ pub(crate) struct RecentStarts {
     starts: BTreeMap<PartitionId, (u64, JobId)>,
 }
 
-fn reads_partitions(job: &Job) -> bool {
+pub(super) fn reads_partitions(job: &Job) -> bool {
     matches!(
         job,
         Job::Load(Load::Partition { .. } | Load::PartitionById(_) | Load::CatchUp(_) | Load::Partitions { .. })

@@ -141,7 +141,19 @@ impl<F: Feature> Core<F> {
 
     /// Processes one group of acks. Returns whether it only needs room in the next batch.
     fn step_ack_group(&mut self, key: OpKey, ack: &mut AckOp, index: usize, renewed: &mut Vec<LeaseId>) -> bool {
-        match self.decide_acks(key, ack, index, AckOrigin::Request) {
+        let mut decision = self.decide_acks(key, ack, index, AckOrigin::Request);
+        if self.terms(key).is_some_and(|terms| terms.is_repeat) {
+            let group = &mut ack.groups[index];
+            // A repeat names its lease, so only this takes it away.
+            if decision.lacks_lease() && group.lease.take().is_some() {
+                group.search = None;
+                decision = self.decide_acks(key, ack, index, AckOrigin::Request);
+            }
+            if ack.groups[index].lease.is_none() {
+                decision = decision.into_confirmation(&ack.request.acks);
+            }
+        }
+        match decision {
             AckDecision::Pending => {}
             AckDecision::Refused(refusal) => refuse_all(ack, index, refusal),
             AckDecision::Unchanged(results) => {
@@ -430,11 +442,13 @@ impl<F: Feature> Core<F> {
     pub(crate) fn step_requeue(&mut self, key: OpKey, op: &mut RequeueOp) -> StepResult {
         let &mut RequeueOp { tenant, ref group, lease, ref mut partitions, cause } = op;
         let mut remaining = Vec::new();
+        // Another broker may have granted the lease since its cursors were read.
+        let is_foreign = matches!(cause, RequeueCause::Revoked(_)) || !self.leases.knows(lease);
         for id in std::mem::take(partitions) {
             match self.find_cursor(key, tenant, group, id, true) {
                 Err(_) => {}
                 Ok(None) => remaining.push(id),
-                Ok(Some(cursor)) if matches!(cause, RequeueCause::Revoked(_)) && self.reread_if_old(key, cursor) => {
+                Ok(Some(cursor)) if is_foreign && self.reread_if_old(key, cursor) => {
                     remaining.push(id);
                 }
                 Ok(Some(cursor)) if self.are_acks_shared(cursor) => {

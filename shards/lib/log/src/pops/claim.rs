@@ -4,6 +4,7 @@ use std::{cmp::Reverse, sync::Arc};
 
 use queen_model::{
     delay::Delay,
+    homes::LeaseTag,
     record::any_for_one_group,
     request::{PopRequest, Run, Slice},
     row::{Failures, Lease},
@@ -52,7 +53,9 @@ impl ClaimOptions {
 
 impl<F: Feature> Core<F> {
     pub(crate) fn claim(&mut self, key: OpKey, options: ClaimOptions, claims: Vec<Claim>) {
-        let lease_id = (!options.auto_ack).then(|| renewal::lease_id(self.new_id(), options.acks_renew, claims.len()));
+        let (tag, until_us) = self.terms(key).map_or((None, None), |terms| (Some(terms.tag()), terms.until_us));
+        let lease_id = (!options.auto_ack)
+            .then(|| renewal::lease_id(LeaseTag::put(tag, self.new_id()), options.acks_renew, claims.len()));
         let mut runs = Vec::with_capacity(claims.len());
         for claim in claims {
             let row = &self.cache[claim.partition];
@@ -108,7 +111,7 @@ impl<F: Feature> Core<F> {
             runs.push(RunPlan { tag, group, partition, before, version, from, to, group_since_us, run });
         }
 
-        self.commits.add_pop(PopPlan { op: key, lease: lease_id, runs, is_undone: false });
+        self.commits.add_pop(PopPlan { op: key, lease: lease_id, runs, is_undone: false, until_us });
     }
 
     /// Lets waiting pops claim messages in the commit that appends them, so that a message is delivered after one

@@ -17,6 +17,7 @@ mod pass;
 mod pop;
 mod progress;
 mod renewal;
+mod repeats;
 pub(crate) mod shared;
 mod targets;
 mod unclaim;

@@ -40,7 +40,9 @@ impl<F: Feature> Core<F> {
             return step;
         }
         let will_share = |(group, partition)| self.groups[group].is_shared(partition, self.cache.queue_of(partition));
-        if !moving.is_some_and(will_share) && self.refresh_once(key, &mut pop.refreshed, &pop.groups) {
+        let is_spared = moving.is_some_and(will_share)
+            || may_park && moving.is_none() && one.is_none() && self.joins_waiting_pops(key, pop);
+        if !is_spared && self.refresh_once(key, &mut pop.refreshed, &pop.groups) {
             return StepResult::Pending;
         }
         pop.damage = match one {
@@ -57,6 +59,19 @@ impl<F: Feature> Core<F> {
         // Each append to an open transaction at another broker wakes it in vain. That must not cost it its full batch.
         (self.ops[key].rounds, pop.page_rounds) = (0, 0);
         self.park(key, pop, one)
+    }
+
+    /// Whether a pop goes behind others of its group, and so needs no refresh of its own. It has to outlast the next regular one,
+    /// or go on to another share.
+    fn joins_waiting_pops(&self, key: OpKey, pop: &PopOp) -> bool {
+        let ([group], Scope::Queue(_), Some((_, interval_us))) =
+            (&pop.groups[..], &pop.request.scope, self.config.refresh_intervals_us)
+        else {
+            return false;
+        };
+        self.terms(key).is_some_and(|terms| terms.share.is_some())
+            || self.ops[key].due_us > self.mono_us + 2 * interval_us
+                && self.groups[*group].parked.back().is_some_and(|&last| self.ops.get(last).is_some_and(|op| op.parked))
     }
 
     pub(crate) fn park(&mut self, key: OpKey, pop: &mut PopOp, one: Option<CursorKey>) -> StepResult {

@@ -94,6 +94,9 @@ impl<F: Feature> Core<F> {
             Targets::Groups => None,
         };
         self.note_queue_mode(&pop.groups);
+        if let Some(share) = self.terms(key).and_then(|terms| terms.share) {
+            pop.groups.iter().for_each(|&group| self.limit_to_share(group, share));
+        }
         if self.await_other_brokers(key, pop) {
             return StepResult::Pending;
         }
@@ -114,6 +117,10 @@ impl<F: Feature> Core<F> {
             return step;
         }
         if claims.is_empty() {
+            let wants_all = one.is_none() && self.terms(key).is_none_or(|terms| terms.share.is_none());
+            if wants_all && pop.groups.iter().filter(|&&group| self.end_share(group)).count() > 0 {
+                return self.step_pop(key, pop);
+            }
             return if budget.lacks_bucket { self.fail_for_bucket() } else { self.found_nothing(key, pop, one) };
         }
         self.claim_or_wait(key, pop, one, claims, &budget)
@@ -252,13 +259,16 @@ impl<F: Feature> Core<F> {
 
     fn check_group(&mut self, key: OpKey, group: GroupSlot, claims: &mut Vec<Claim>, budget: &mut PopBudget) {
         self.groups[group].tidy();
+        let has_share = self.terms(key).is_some_and(|terms| terms.share.is_some());
         // Cursors with an open write come last, since they are having their turn.
         let (mut at, mut open) = (0, self.commits.shared_of(group).into_iter());
         while budget.is_left() {
             let ready = self.groups[group].ready.get(at).copied();
             let Some(partition) = ready.or_else(|| open.next()) else { break };
             at += 1;
-            if ready.is_some() && !self.groups[group].is_ready(partition) {
+            if ready.is_some()
+                && (!self.groups[group].is_ready(partition) || has_share && self.set_aside(group, partition))
+            {
                 continue;
             }
             match self.check_candidate(key, group, partition, budget) {

@@ -68,6 +68,7 @@ impl<F: Feature> Core<F> {
             Scope::Queue(name) => {
                 let may_create = !pop.request.clearance.is_limited()
                     || self.cache.queue(tenant, &name).is_none() && pop.request.clearance.may_create(&name);
+                let may_create = may_create && self.terms(key).is_none_or(|terms| !terms.must_exist);
                 let queue = match self.resolve_queue(key, tenant, &name, may_create) {
                     Resolution::Found(queue) => queue,
                     Resolution::Pending => return Targets::Pending,

@@ -31,7 +31,7 @@ impl<F: Feature> Core<F> {
             let before = Position { version: self.new_version(), ..before };
             run.tag = self.plan_cursor(run.group, run.partition, Some(run.version), before, None, WritePurpose::Claim);
         }
-        self.commits.add_pop(PopPlan { op, lease: None, runs, is_undone: true });
+        self.commits.add_pop(PopPlan { op, lease: None, runs, is_undone: true, until_us: None });
     }
 
     /// Whether nothing has happened to the cursors of these claims since they were written.

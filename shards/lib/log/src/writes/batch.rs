@@ -134,6 +134,8 @@ pub(crate) struct PopPlan {
     pub(crate) runs: Vec<RunPlan>,
     /// Whether the writes take back its claims.
     pub(crate) is_undone: bool,
+    /// The store's time after which the claims must not be stored.
+    pub(crate) until_us: Option<i64>,
 }
 
 /// A claim of a pop.
@@ -285,7 +287,7 @@ impl<F: Feature> Core<F> {
             let plan = self.commits.take_unsent();
             self.send(plan, Some(behind));
         }
-        if !self.commits.may_start_next(self.mono_us) {
+        if !self.commits.may_start_next(|group| self.groups[group].share(self.now_us()).is_some(), self.mono_us) {
             return;
         }
         if !self.commits.is_bisecting(self.mono_us) {
@@ -348,7 +350,9 @@ impl<F: Feature> Core<F> {
         let claimed: Vec<_> = cursors.iter().filter_map(|cursor| cursor.needs_append).collect();
         let is_movable = |at: &usize| self.is_movable(&appended[*at]) && claimed.binary_search(at).is_err();
         let movable: Vec<_> = (0..appended.len()).filter(is_movable).collect();
-        let batch = Batch { behind, appends, movable: movable.clone(), cursors, dead, may_be_cached, is_direct };
+        let until_us = plan.pops.iter().filter_map(|pop| pop.until_us).min();
+        let batch =
+            Batch { behind, appends, movable: movable.clone(), cursors, dead, may_be_cached, is_direct, until_us };
         let job = self.start(Job::Commit(Box::new(plan)), Work::Commit(batch));
         let sent = self.jobs.plan_of(job).appends.iter().enumerate();
         for (_, append) in sent.filter(|(at, _)| movable.binary_search(at).is_err()) {

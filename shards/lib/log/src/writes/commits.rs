@@ -350,9 +350,14 @@ impl Commits {
         (is_due && !self.is_followed(ahead.job) && !self.is_bisecting(mono_us)).then_some(ahead.job)
     }
 
-    /// Whether the next batch has any writes, and its commit may start.
-    pub(crate) fn may_start_next(&self, mono_us: u64) -> bool {
-        self.has_lane_for_next() && (self.eager(mono_us).count() < COMMITS_EAGER || self.next.is_worth_extra_commit())
+    /// Whether the next batch has any writes, and its commit may start. Every broker commits for a group that `is_split`, so each
+    /// does so one batch at a time.
+    pub(crate) fn may_start_next(&self, is_split: impl Fn(GroupSlot) -> bool, mono_us: u64) -> bool {
+        let is_of_shares =
+            || self.next.appends.is_empty() && self.next.cursors.iter().all(|cursor| is_split(cursor.group));
+        let running = self.eager(mono_us).count();
+        self.has_lane_for_next()
+            && (running == 0 || self.next.is_worth_extra_commit() || running < COMMITS_EAGER && !is_of_shares())
     }
 
     /// When the next batch can be committed at the latest, even if no commit ends before.

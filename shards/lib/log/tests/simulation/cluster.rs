@@ -2,6 +2,7 @@
 
 use queen_log::{Log, LogConfig, OpKey, PeerHint};
 use queen_model::{
+    homes::Terms,
     id::{QueueId, Uuid},
     kafka::{
         request::{PartitionKey, TopicPartition},
@@ -196,6 +197,12 @@ impl Cluster {
         let key = self.brokers[at].log.submit(self.tokens, request, self.now_us);
         self.brokers[at].has_input = true;
         (self.tokens, key)
+    }
+
+    pub fn submit_on_terms(&mut self, at: usize, request: Request, terms: Terms) -> (Token, OpKey) {
+        self.tokens += 1;
+        self.brokers[at].has_input = true;
+        (self.tokens, self.brokers[at].log.submit_on_terms(self.tokens, request, terms, self.now_us))
     }
 
     pub fn cancel(&mut self, at: usize, key: OpKey) {

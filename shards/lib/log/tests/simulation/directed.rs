@@ -5,6 +5,7 @@ use std::sync::Arc;
 use queen_ids::TenantId;
 use queen_log::{Log, LogConfig, News, PartitionName, PeerHint};
 use queen_model::{
+    homes::Terms,
     id::{PartitionId, Uuid},
     placement::placement_of,
     record::{Record, Records},
@@ -92,6 +93,12 @@ impl Node {
         self.tokens += 1;
         self.brokers[broker].submit(self.tokens, request, self.now_us);
         self.run_until_idle();
+        self.tokens
+    }
+
+    pub fn start_on_terms(&mut self, broker: usize, request: Request, terms: Terms) -> u64 {
+        self.tokens += 1;
+        self.brokers[broker].submit_on_terms(self.tokens, request, terms, self.now_us);
         self.tokens
     }
 

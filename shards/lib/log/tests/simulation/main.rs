@@ -20,6 +20,7 @@ mod eviction;
 mod exactly_once;
 mod expiries;
 mod finisher;
+mod homes;
 mod jobs;
 mod kafka;
 mod late_acks;

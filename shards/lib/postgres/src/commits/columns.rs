@@ -13,10 +13,12 @@ use tokio_postgres::types::ToSql;
 use crate::queries::values::{Id, Joined};
 
 /// The types of a statement's parameters. A name in lower case stands for all that the function `add_…` of that name
-/// adds, `lane` for the id of a lane and the number of its batch, and `object` for the layout of a direct batch.
+/// adds, `lane` for the id of a lane and the number of its batch, `timed_lane` for the same with the batch's
+/// deadline behind that number, and `object` for the layout of a direct batch.
 macro_rules! types {
     ($($name:ident),*) => { types!(@ [] $($name)*) };
     (@ $done:tt lane $($rest:tt)*) => { types!(@ $done UUID INT8 $($rest)*) };
+    (@ $done:tt timed_lane $($rest:tt)*) => { types!(@ $done UUID INT8_ARRAY $($rest)*) };
     (@ $done:tt appends $($rest:tt)*) => {
         types!(@ $done UUID_ARRAY INT8_ARRAY INT8_ARRAY INT8_ARRAY INT8_ARRAY INT8_ARRAY INT8_ARRAY BYTEA_ARRAY
             BYTEA_ARRAY BYTEA_ARRAY INT8_ARRAY $($rest)*)

@@ -3,7 +3,8 @@
 //! A batch with cursors uses the row of its lane. These are the parts of the statement in the order in which they run:
 //!
 //! 1. `lane` locks the lane's row. If the row is missing or closed, or does not hold the number of the previous batch,
-//!    no part does anything. So once another connection has closed the row, this batch can no longer be written.
+//!    or if the batch's [deadline](Batch::until_us) has passed, no part does anything.
+//!    So once another connection has closed the row, this batch can no longer be written.
 //! 2. `clock` reads the time, after the lock.
 //! 3. `appended` inserts segments, sorted by key. It locks no partition. If another broker has appended there, its
 //!    segment is either seen as the newest, or its primary key conflicts. On a conflict, the insert waits and is left
@@ -48,7 +49,8 @@ use crate::{
 macro_rules! lane_and_clock {
     () => {
         "lane AS MATERIALIZED (
-    SELECT id FROM queen.lane WHERE id = $1 AND batch = $2 - 1 AND NOT closed FOR UPDATE
+    SELECT id FROM queen.lane WHERE id = $1 AND batch = $2[1] - 1 AND NOT closed
+        AND ($2[2] IS NULL OR (extract(epoch FROM clock_timestamp()) * 1000000)::int8 <= $2[2]) FOR UPDATE
 ), clock AS MATERIALIZED (
     SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS now_us FROM lane
 )"
@@ -255,7 +257,7 @@ pub(crate) use insert_letters;
 macro_rules! outcome_noted {
     ($from:literal, $appends:literal, $cursors:literal) => {
         concat!(
-            "UPDATE queen.lane l SET batch = $2, now_us = ",
+            "UPDATE queen.lane l SET batch = $2[1], now_us = ",
             $from,
             ".now_us, left_appends = ",
             $appends,
@@ -282,7 +284,7 @@ macro_rules! left_appends {
     };
 }
 
-/// Parameters: 1 lane, 2 batch; 3-13 appends; 14-32 cursors; 33-41 dead letters; 42-44 the visibility behind the
+/// Parameters: 1 lane, 2 batch and deadline; 3-13 appends; 14-32 cursors; 33-41 dead letters; 42-44 the visibility behind the
 /// appends, and 45-47 their bodies, if the form has them. Returns no row if the lane's row is not as expected.
 macro_rules! commit_batch {
     ($appended:expr $(, $last:ident)*) => {
@@ -324,7 +326,7 @@ macro_rules! commit_batch {
                 outcome_noted!("done", "done.left_out", "$14::uuid[], $15::text[]"),
             ),
             types: types![
-                lane, appends,
+                timed_lane, appends,
                 cursor_names, UUID_ARRAY, cursor_places,
                 UUID_ARRAY, INT8_ARRAY, letter_contents
                 $(, $last)*
@@ -377,14 +379,14 @@ const APPEND_MOVABLE: Sql = Sql {
         lane_and_clock!(),
         ", ",
         appended!(movable),
-        " UPDATE queen.lane l SET batch = $2, now_us = clock.now_us, left_cursors = NULL, left_appends = ",
+        " UPDATE queen.lane l SET batch = $2[1], now_us = clock.now_us, left_cursors = NULL, left_appends = ",
         left_appends!(),
         " FROM clock WHERE l.id = $1 RETURNING l.batch, l.now_us, l.left_appends, l.left_cursors"
     ),
-    types: types![lane, appends],
+    types: types![timed_lane, appends],
 };
 
-/// The same for a batch of cursors alone. Parameters: 1 lane, 2 batch; 3-20 cursors, which need no appends.
+/// The same for a batch of cursors alone. Parameters: 1 lane, 2 batch and deadline; 3-20 cursors, which need no appends.
 const COMMIT_CURSORS: Sql = Sql {
     text: concat!(
         "WITH ",
@@ -397,7 +399,38 @@ const COMMIT_CURSORS: Sql = Sql {
 ",
         outcome_noted!("clock", "NULL", "$3::uuid[], $4::text[]"),
     ),
-    types: types![lane, cursors],
+    types: types![timed_lane, cursors],
+};
+
+/// The same if all of them exist, which is the usual batch of claims and acks. It locks each row by updating it, in the order of
+/// the batch. `unnest` in the select list needs no tuple store for each column.
+const UPDATE_CURSORS: Sql = Sql {
+    text: concat!(
+        "WITH ",
+        lane_and_clock!(),
+        ", changed AS (
+    ",
+        update_cursors!(),
+        "
+    FROM (SELECT w.*, ",
+        cursor_place!(),
+        " FROM (
+        SELECT now_us, unnest($3) AS partition_id, unnest($4) AS group_name, unnest($5) AS expect, unnest($6) AS version,
+            unnest($7) AS next, unnest($8) AS run_end, unnest($9) AS lease_id, unnest($10) AS floor_us, unnest($11) AS for_us,
+            unnest($12) AS retries, unnest($13) AS consumed, unnest($14) AS failed_at, unnest($15) AS failures,
+            unnest($16) AS lease_length_us, unnest($17) AS expiries, unnest($18) AS delay, unnest($19) AS unfinished,
+            unnest($20) AS spans, generate_series(1, cardinality($3)) AS place
+        FROM clock) w OFFSET 0) w
+    WHERE c.ctid = w.at AND c.version = w.expect
+    RETURNING w.place
+)
+UPDATE queen.lane l SET batch = $2[1], now_us = clock.now_us, left_appends = NULL,
+    left_cursors = CASE WHEN (SELECT count(*) FROM changed) < cardinality($3) THEN (
+        SELECT array_agg(place) FROM generate_series(1, cardinality($3)) place WHERE place NOT IN (SELECT place FROM changed)) END
+FROM clock WHERE l.id = $1
+RETURNING l.batch, l.now_us, l.left_appends, l.left_cursors"
+    ),
+    types: types![timed_lane, cursors],
 };
 
 /// Commits an empty batch on a lane that does not exist. This fails if a table, a column or a privilege that the
@@ -408,7 +441,7 @@ pub(crate) async fn dry_run(session: &Session) -> Result<(), QueryError> {
     columns.add_appends(nothing.appends.iter());
     columns.add_cursors_with_needs(&nothing);
     columns.add_dead(&nothing.dead);
-    session.query(&COMMIT.plain, &columns.after(&[&Id(Uuid::default()), &0_i64])).await.map(drop)
+    session.query(&COMMIT.plain, &columns.after(&[&Id(Uuid::default()), &[0_i64].as_slice()])).await.map(drop)
 }
 
 /// The smallest statement for a batch, and its parameters from 3 on. The server sets up every part of a statement for
@@ -417,7 +450,8 @@ pub(crate) fn statement<'a>(batch: &'a Batch, apart: &'a Apart) -> (&'static Sql
     let mut columns = Columns::default();
     if batch.appends.is_empty() && batch.dead.is_empty() {
         columns.add_cursors(batch.cursors.iter());
-        return (&COMMIT_CURSORS, columns);
+        let all_exist = batch.cursors.iter().all(|cursor| cursor.expect.is_some());
+        return (if all_exist { &UPDATE_CURSORS } else { &COMMIT_CURSORS }, columns);
     }
     columns.add_movable_appends(batch.appends.iter(), &batch.movable);
     if batch.cursors.is_empty() && apart.is_empty() && batch.appends.iter().all(|append| append.visibility.is_none()) {

@@ -131,7 +131,7 @@ struct Lane {
 /// What became of a commit that uses the lane's row.
 enum Fate {
     Committed(Outcome),
-    /// It was planned before a failover, so nothing was written, and the log has to plan it again.
+    /// It was planned before a failover, or its deadline has passed. So nothing was written, and the log has to plan it again.
     Outdated {
         now_us: i64,
     },
@@ -237,28 +237,34 @@ impl Lane {
                 let size = CommitSize::of(batch.appends.iter(), apart);
                 let passed = Cell::new(None);
                 let send = async |session: &Session, id: Id, number: i64| {
+                    let number = [Some(number), batch.until_us];
                     let (rows, found) =
-                        commit::send(session, statement, &columns.after(&[&id, &number]), batch, apart).await?;
+                        commit::send(session, statement, &columns.after(&[&id, &number.as_slice()]), batch, apart)
+                            .await?;
                     passed.set(rows.first().and(found));
                     rows.first().map(Outcome::of).transpose()
                 };
-                Ok(Done::Committed(match self.commit_with_row(server, job, failovers, size, send).await? {
-                    Fate::Committed(outcome) => {
-                        self.locate(server, batch, outcome.committed(batch), passed.take()).await?
-                    }
-                    Fate::Outdated { now_us } => append::skipped(batch, now_us),
-                }))
+                Ok(Done::Committed(
+                    match self.commit_with_row(server, job, (failovers, batch.until_us), size, send).await? {
+                        Fate::Committed(outcome) => {
+                            self.locate(server, batch, outcome.committed(batch), passed.take()).await?
+                        }
+                        Fate::Outdated { now_us } => append::skipped(batch, now_us),
+                    },
+                ))
             }
             LaneWork::Bundles(bundles) => {
                 let parts = Parts::of(bundles, apart);
                 let send = async |session: &Session, id: Id, number: i64| parts.commit(session, id, number).await;
-                Ok(Done::Bundled(match self.commit_with_row(server, job, failovers, parts.size(), send).await? {
-                    Fate::Committed(outcome) => parts.bundled(&outcome),
-                    // No transaction is blamed for a segment.
-                    Fate::Outdated { now_us } => {
-                        Bundled { now_us, outcomes: vec![Err(BundlePart::Append(0)); bundles.len()] }
-                    }
-                }))
+                Ok(Done::Bundled(
+                    match self.commit_with_row(server, job, (failovers, None), parts.size(), send).await? {
+                        Fate::Committed(outcome) => parts.bundled(&outcome),
+                        // No transaction is blamed for a segment.
+                        Fate::Outdated { now_us } => {
+                            Bundled { now_us, outcomes: vec![Err(BundlePart::Append(0)); bundles.len()] }
+                        }
+                    },
+                ))
             }
         }
     }
@@ -366,7 +372,7 @@ impl Lane {
         &mut self,
         server: &Rc<Server>,
         job: JobId,
-        failovers: u64,
+        (failovers, until_us): (u64, Option<i64>),
         size: CommitSize,
         send: impl AsyncFn(&Session, Id, i64) -> Result<Option<Outcome>, QueryError>,
     ) -> Result<Fate, StoreFailure> {
@@ -395,6 +401,12 @@ impl Lane {
                     return Ok(Fate::Committed(outcome));
                 }
                 Ok(None) => {
+                    if let Some(until_us) = until_us
+                        && let Ok(now_us) = session.run(&ReadClock).await
+                        && now_us > until_us
+                    {
+                        return Ok(Fate::Outdated { now_us });
+                    }
                     // No broker closes the row of a live lane, but housekeeping removes it after a day without batches.
                     self.row = None;
                     QueryError::Conflict("the lane's row in queen.lane is missing".into())

@@ -14,6 +14,8 @@ pub struct Observed {
     pub clock_back_us: i64,
     /// Whether the database's encoding lacks characters, so that it may refuse a name that is not ASCII.
     pub lacks_characters: bool,
+    /// What tells this database, on this run of its server, from any other.
+    pub incarnation: Option<i64>,
 }
 
 /// The result of one check.
@@ -29,7 +31,6 @@ pub(crate) struct Sample {
 #[derive(Default)]
 pub(crate) struct Observer {
     observed: Cell<Observed>,
-    incarnation: Cell<Option<i64>>,
     /// The last time, with when it was asked for and when it arrived.
     clock: Cell<Option<(i64, Instant, Instant)>>,
 }
@@ -42,7 +43,7 @@ impl Observer {
     pub(crate) fn note(&self, &Sample { incarnation, now_us, lacks_characters, asked, arrived }: &Sample) {
         let mut observed = Observed { lacks_characters, ..self.observed.get() };
         if incarnation.is_some() {
-            let before = self.incarnation.replace(incarnation);
+            let before = std::mem::replace(&mut observed.incarnation, incarnation);
             observed.restores += u64::from(before.is_some() && before != incarnation);
         }
         if let Some((before_us, asked_before, arrived_before)) = self.clock.replace(Some((now_us, asked, arrived))) {

@@ -4,6 +4,7 @@
 //! unless more has changed than the ends of logs.
 
 use queen_model::{
+    id::QueueId,
     kafka::epochs::LeaderEpochs,
     store::{ChangedPartition, ChangedStart, HORIZON_LAG_MAX_US, Loaded},
 };
@@ -43,21 +44,39 @@ const PROBE: Sql = Sql {
 /// `v` has the end and the visibility of the newest segment that has one. If there are too many partitions, the latest
 /// matter most: while a transaction stays open, the others are reported again and again. A row of nulls stands
 /// for other changes.
+///
+/// If `$3` lists the queues that matter, and they have fewer partitions than there are new segments, `few` has those partitions.
+/// They are looked up one by one then, so the rows of other queues cost nothing.
 const CHANGED_PARTITIONS: Sql = Sql {
     text: concat!(
-        "SELECT p.queue_id, p.id, s.next, s.stamp_us, CASE WHEN s.v[1] = s.next THEN s.v[2] END, s.v[3], s.v[4],
+        "WITH few AS MATERIALIZED (
+    SELECT p.ids FROM (
+        SELECT count(*) / 2 AS most FROM (SELECT FROM queen.segment WHERE stamp_us >= $1 ORDER BY stamp_us LIMIT 512) s) new
+    CROSS JOIN LATERAL (SELECT ARRAY(
+        SELECT p.id FROM unnest($3) AS q(id)
+        CROSS JOIN LATERAL (SELECT id FROM queen.partition WHERE queue_id = q.id ORDER BY number LIMIT most) p
+        LIMIT most) AS ids OFFSET 0) p
+    WHERE $3 IS NOT NULL AND most >= 16 AND cardinality(p.ids) < most
+)
+SELECT p.queue_id, p.id, s.next, s.stamp_us, CASE WHEN s.v[1] = s.next THEN s.v[2] END, s.v[3], s.v[4],
              p.number FROM (
             SELECT partition_id, max(next) AS next, max(stamp_us) AS stamp_us,
                 max(ARRAY[next, stable, data_end, aborted_end]) FILTER (WHERE stable IS NOT NULL) AS v
-            FROM (SELECT partition_id, next, stamp_us, stable, data_end, aborted_end FROM queen.segment
-                WHERE stamp_us >= $1 OFFSET 0) s
+            FROM (
+        (SELECT partition_id, next, stamp_us, stable, data_end, aborted_end FROM queen.segment
+            WHERE stamp_us >= $1 AND NOT EXISTS (SELECT FROM few) OFFSET 0)
+        UNION ALL SELECT s.* FROM (SELECT unnest(ids) AS id FROM few) p CROSS JOIN LATERAL (
+            SELECT partition_id, next, stamp_us, stable, data_end, aborted_end FROM queen.segment
+            WHERE partition_id = p.id AND base > coalesce((
+                SELECT base FROM queen.segment WHERE partition_id = p.id AND stamp_us + 0 < $1 ORDER BY base DESC LIMIT 1), -1)
+            OFFSET 0) s) s
             GROUP BY partition_id ORDER BY 3 DESC LIMIT $2) s
         CROSS JOIN LATERAL ",
         partition_by_id!("s.partition_id"),
         " p UNION ALL SELECT NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL WHERE ",
         has_rare_changes!()
     ),
-    types: &[Type::INT8, Type::INT8],
+    types: &[Type::INT8, Type::INT8, Type::UUID_ARRAY],
 };
 const CHANGED_STARTS: Sql = Sql {
     text: "SELECT queue_id, id, log_start, leader_epochs FROM queen.partition WHERE changed_us >= $1 LIMIT $2",
@@ -73,11 +92,20 @@ const DROPPED_PARTITIONS: Sql = Sql {
 };
 
 /// Loads what has changed at or after this time.
-pub(crate) async fn since(session: &Session, safe: &SafeTime, since_us: i64, limit: u32) -> Result<Loaded, QueryError> {
+pub(crate) async fn since(
+    session: &Session,
+    safe: &SafeTime,
+    since_us: i64,
+    limit: u32,
+    only: Option<&[QueueId]>,
+) -> Result<Loaded, QueryError> {
     let before = safe.last_look();
     let since: [&(dyn ToSql + Sync); 2] = [&since_us, &i64::from(limit)];
-    let [probed, of_partitions] =
-        session.queries_in_order([(&PROBE, &[&since_us, &HORIZON_LAG_MAX_US]), (&CHANGED_PARTITIONS, &since)]).await?;
+    let only = only.map(|queues| Vec::from_iter(queues.iter().copied().map(Id)));
+    let of_partitions = [since[0], since[1], &only];
+    let [probed, of_partitions] = session
+        .queries_in_order([(&PROBE, &[&since_us, &HORIZON_LAG_MAX_US]), (&CHANGED_PARTITIONS, &of_partitions)])
+        .await?;
     let now_us = get(&probed[0], 0)?;
     let safe_us = match get::<Option<Vec<i64>>>(&probed[0], 1)? {
         Some(open) => safe.of(session, &before, &open).await,

@@ -2,7 +2,7 @@
 
 use queen_contracts::queries::{
     Run,
-    reads::{FindEndedLeases, ListLeases},
+    reads::{FindEndedLeases, FindTaggedLeases, ListLeases},
 };
 use queen_model::{
     id::{LeaseId, PartitionId},
@@ -17,8 +17,8 @@ use tokio_postgres::{Row, types::Type};
 
 use super::{
     Db, load,
-    lookup::{cursors_of, partition_by_id},
-    values::{self, CURSOR_COLUMNS, Id, count, cursor_columns},
+    lookup::{cursors_of, partition_by_id, queue_by_name},
+    values::{self, CURSOR_COLUMNS, Id, count, cursor_columns, newest_cursor},
 };
 use crate::connection::session::{QueryError, Session, Sql};
 
@@ -62,5 +62,28 @@ impl Run<ListLeases> for Db<'_> {
 impl Run<FindEndedLeases> for Db<'_> {
     async fn run(&self, find: &FindEndedLeases) -> Result<Vec<(LeaseId, PartitionId)>, QueryError> {
         leases::find_ended(self.session, find).await
+    }
+}
+
+/// Spans have the ids of their leases as they are, and a tag begins at the seventh byte of its id.
+const TAGGED: Sql = Sql {
+    text: concat!(
+        "SELECT encode(substr(c.leases, position(t.tag IN c.leases) - 6, 16), 'hex')::uuid, p.id
+FROM ", queue_by_name!("$1", "$2"), " q
+CROSS JOIN LATERAL (SELECT id FROM queen.partition WHERE queue_id = q.id ORDER BY number OFFSET 0) p
+CROSS JOIN LATERAL (SELECT coalesce(uuid_send(c.lease_id), '') || coalesce(c.spans, '') AS leases FROM queen.cursor c WHERE ",
+        newest_cursor!("p.id", "$3"),
+        ") c
+JOIN unnest($4) AS t(tag) ON position(t.tag IN c.leases) BETWEEN 7 AND octet_length(c.leases) - 9
+WHERE c.leases <> ''"
+    ),
+    types: &[Type::UUID, Type::TEXT, Type::TEXT, Type::BYTEA_ARRAY],
+};
+
+impl Run<FindTaggedLeases> for Db<'_> {
+    async fn run(&self, find: &FindTaggedLeases) -> Result<Vec<(LeaseId, PartitionId)>, QueryError> {
+        let tags = Vec::from_iter(find.tags.iter().map(|tag| &tag.0[..]));
+        let lease = |row: &Row| Ok((values::id(row, 0)?, values::id(row, 1)?));
+        self.session.rows(&TAGGED, &[&Id::from(find.tenant), &&*find.queue, &&*find.group, &tags], lease).await
     }
 }

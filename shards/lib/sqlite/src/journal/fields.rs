@@ -48,7 +48,7 @@ macro_rules! fields {
 }
 
 fields! {
-    Batch { appends, cursors, dead } without { behind, movable, may_be_cached, is_direct };
+    Batch { appends, cursors, dead } without { behind, movable, may_be_cached, is_direct, until_us };
     Append {
         partition, queue, base, next, floor_us, ahead_us, mark, follows, hashes, data, tail, time_max_ms, visibility, aborted
     } without { has_only_markers };

@@ -87,7 +87,7 @@ pub(crate) fn load(connection: &Connection, load: &Load, now_us: i64, safe_us: i
         Load::Receipt(tenant, receipt) => keys::has_receipt(connection, *tenant, *receipt, now_us)?,
         Load::Timers(load) => Loaded::Timers(super::timers::load(connection, load, now_us)?),
         Load::Clock => unreachable!("the thread itself returns the time"),
-        Load::Changed { since_us, limit } => changed(connection, *since_us, *limit, now_us, safe_us)?,
+        Load::Changed { since_us, limit, .. } => changed(connection, *since_us, *limit, now_us, safe_us)?,
     })
 }
 

@@ -2,7 +2,7 @@
 
 use queen_contracts::queries::{
     Run,
-    reads::{FindEndedLeases, ListLeases},
+    reads::{FindEndedLeases, FindTaggedLeases, ListLeases},
 };
 use queen_model::{
     id::{LeaseId, PartitionId},
@@ -55,5 +55,12 @@ impl Run<ListLeases> for FileReader<'_> {
 impl Run<FindEndedLeases> for FileReader<'_> {
     async fn run(&self, find: &FindEndedLeases) -> Result<Vec<(LeaseId, PartitionId)>> {
         leases::find_ended(&self.file(), find).await
+    }
+}
+
+impl Run<FindTaggedLeases> for FileReader<'_> {
+    /// Only brokers that share a database tag their leases.
+    async fn run(&self, _: &FindTaggedLeases) -> Result<Vec<(LeaseId, PartitionId)>> {
+        Ok(Vec::new())
     }
 }

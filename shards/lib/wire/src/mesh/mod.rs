@@ -22,6 +22,6 @@ pub use handshake::{
 };
 pub use message::{
     Administration, Candidate, HeardPeer, Message, MessageError, NAME_BYTES_MAX, PLACES_PER_FRAME, PartitionHint,
-    QueueName, View, Watch,
+    QueueName, SharedQueue, View, Watch,
 };
 pub use secret::Secret;

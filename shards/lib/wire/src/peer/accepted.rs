@@ -60,6 +60,11 @@ pub enum AcceptedEvent<C> {
         /// The request's number.
         id: u32,
     },
+    /// A durable pop is to be answered now, unless it has been.
+    EndWait {
+        /// The request's number.
+        id: u32,
+    },
     /// The messages of a claim reached the client.
     Settled(C),
     /// The messages of a claim did not reach the client. They go back to their old place in the partition.
@@ -171,6 +176,7 @@ impl<C> Accepted<C> {
                 // The answer is on its way. The other end requeues the messages in it.
                 _ => None,
             },
+            Some(Frame::EndWait { id }) => Some(AcceptedEvent::EndWait { id }),
             Some(Frame::Settled { id }) => self.claim(id).map(AcceptedEvent::Settled),
             Some(Frame::Requeue { id }) => self.claim(id).map(AcceptedEvent::Requeue),
             // Frames that only this end sends, or those of a later version.

@@ -92,6 +92,8 @@ pub enum Ask {
     },
     /// Ask for a report about the answering node. Answered by `Replied`.
     Report(ReportAsk),
+    /// Serve a request for a durable queue, whose bytes the data shards define. Answered by `Replied`.
+    Durable(Vec<u8>),
 }
 
 /// A request for a report. The data shards define the kinds and their formats.
@@ -192,6 +194,7 @@ const FIND_REQUEST: u8 = 15;
 const REPORT: u8 = 16;
 /// A push with news of a call, which an older node must not take for a reply.
 const NOTICE: u8 = 17;
+const DURABLE: u8 = 18;
 
 fn name(reader: &mut Reader<'_>) -> Result<String, FieldError> {
     reader.text(NAME_BYTES_MAX)
@@ -215,7 +218,8 @@ impl Ask {
     pub fn waits(&self) -> bool {
         match self {
             Self::Pop(pop) => pop.wait_ms > 0,
-            Self::Request(_) => true,
+            // The store role's lane limits these, and a pulse must not wait for them.
+            Self::Request(_) | Self::Durable(_) => true,
             _ => false,
         }
     }
@@ -282,6 +286,7 @@ impl Ask {
             INQUIRE => Self::Inquire { queue: name(reader)?, partition: name(reader)? },
             QUEUES => Self::Queues { after: optional_name(reader)?, limit: reader.u32()? },
             KNOWS => Self::Knows { feature: name(reader)? },
+            DURABLE => Self::Durable(reader.bytes(usize::MAX)?.to_vec()),
             REPORT => {
                 Self::Report(ReportAsk { kind: name(reader)?, question: reader.bytes(QUESTION_BYTES_MAX)?.to_vec() })
             }
@@ -348,6 +353,10 @@ impl Ask {
                 writer.u8(QUEUES);
                 put_optional_name(writer, after.as_deref());
                 writer.u32(*limit);
+            }
+            Self::Durable(bytes) => {
+                writer.u8(DURABLE);
+                writer.bytes(bytes, usize::MAX);
             }
             Self::Knows { feature } => {
                 writer.u8(KNOWS);

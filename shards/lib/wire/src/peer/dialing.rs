@@ -251,6 +251,13 @@ impl<T> Dialing<T> {
         }
     }
 
+    /// Tells the peer to answer a durable pop now. Unlike after a cancel, its answer still comes.
+    pub fn end_wait(&mut self, id: u32) {
+        if matches!(self.requests.get(&id), Some(State::Waiting { .. })) {
+            self.link.put_number(&Frame::EndWait { id });
+        }
+    }
+
     /// Tells the peer that the messages of an answer reached the client.
     pub fn settled(&mut self, id: u32) {
         self.resolve(id, &Frame::Settled { id });

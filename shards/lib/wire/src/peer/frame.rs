@@ -9,6 +9,7 @@
 //! | 68 | REQUEUE | dialer | u32 id |
 //! | 69 | CREDIT | listener | u32 requests |
 //! | 70 | PART | both | a part of the payload of the next frame that is not a PART |
+//! | 71 | END_WAIT | dialer | u32 id |
 //!
 //! For rolling upgrades, frames of an unknown type are skipped, requests of an unknown kind are refused, and unknown
 //! flags are ignored. Bytes after the last known field are ignored too, so later versions can append fields. The
@@ -27,6 +28,7 @@ const CANCEL: u8 = 66;
 const SETTLED: u8 = 67;
 const REQUEUE: u8 = 68;
 const CREDIT: u8 = 69;
+const END_WAIT: u8 = 71;
 /// [`Link`](super::link::Link) joins the parts, so they are not parsed here.
 pub(super) const PART: u8 = 70;
 
@@ -74,6 +76,11 @@ pub enum Frame {
         /// The request's number.
         id: u32,
     },
+    /// A durable pop is to be answered now, with what it has.
+    EndWait {
+        /// The request's number.
+        id: u32,
+    },
     /// The messages of an answer reached the client.
     Settled {
         /// The request's number.
@@ -116,6 +123,7 @@ impl Frame {
                 }
             }
             CANCEL => Self::Cancel { id: reader.u32()? },
+            END_WAIT => Self::EndWait { id: reader.u32()? },
             SETTLED => Self::Settled { id: reader.u32()? },
             REQUEUE => Self::Requeue { id: reader.u32()? },
             CREDIT => Self::Credit { requests: reader.u32()? },
@@ -134,6 +142,7 @@ impl Frame {
             Self::Answer { id, answer } => render_answer(*id, answer),
             Self::UnknownRequest { .. } | Self::UnknownAnswer { .. } => Err(FieldError::Value),
             Self::Cancel { id } => number(CANCEL, *id),
+            Self::EndWait { id } => number(END_WAIT, *id),
             Self::Settled { id } => number(SETTLED, *id),
             Self::Requeue { id } => number(REQUEUE, *id),
             Self::Credit { requests } => number(CREDIT, *requests),

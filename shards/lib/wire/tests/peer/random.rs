@@ -143,6 +143,7 @@ impl World {
             start += consumed;
             match event {
                 Some(AcceptedEvent::Request { id, .. }) => self.due.push(id),
+                Some(AcceptedEvent::EndWait { .. }) => unreachable!("no durable pop is sent"),
                 Some(AcceptedEvent::Cancel { id }) => assert!(self.due.contains(&id)),
                 Some(AcceptedEvent::Settled(claim)) => self.ended(claim, ClaimFate::Settled),
                 Some(AcceptedEvent::Requeue(claim)) => self.ended(claim, ClaimFate::Back),

@@ -6,11 +6,11 @@ use queen_contracts::{
     DurableUsage,
     queries::{
         reads::{
-            CountLetters, FindEndedLeases, FindSegmentAt, FindTraces, GetCommitted, GetDepth, GetFirstJoin, GetLetters,
-            GetMessage, GetQueue, GetSnapshot, HasSnapshot, ListChanged, ListGroups, ListIdle, ListLags, ListLeases,
-            ListLetters, ListMessages, ListPartitionBytes, ListPositions, ListQueues, ListSlaQueues, ListSummaries,
-            ListTopics, ListTraceNames, ListUnattended, ListUsage, MeasureSegments, MeasureStored, ScanLetterErrors,
-            SelectLetters, SurveyPartitions,
+            CountLetters, FindEndedLeases, FindSegmentAt, FindTaggedLeases, FindTraces, GetCommitted, GetDepth,
+            GetFirstJoin, GetLetters, GetMessage, GetQueue, GetSnapshot, HasSnapshot, ListChanged, ListGroups,
+            ListIdle, ListLags, ListLeases, ListLetters, ListMessages, ListPartitionBytes, ListPositions, ListQueues,
+            ListSlaQueues, ListSummaries, ListTopics, ListTraceNames, ListUnattended, ListUsage, MeasureSegments,
+            MeasureStored, ScanLetterErrors, SelectLetters, SurveyPartitions,
         },
         writes::{AddUsage, TakeGroup},
     },
@@ -21,6 +21,7 @@ use queen_model::{
     browse::{MessageAddress, MessageList},
     bundle::{Bundle, KeyChange, KeyExpectation, KeyExpiry, KeyWrite},
     groups::{GroupAction, GroupChange, GroupStep, PartitionPageKey, PositionsPage, SeekTarget},
+    homes::LeaseTag,
     id::Uuid,
     kafka::{
         epochs::{LeaderEpochs, LogEnd, SuspectedLoss},
@@ -310,6 +311,8 @@ impl Subject<'_> {
         self.meter.query(self.width, ListChanged { tenant, entries }).await;
         let filter = LeaseFilter { tenant, queue: queue(), limit: 10, ..LeaseFilter::default() }.into();
         self.meter.query(self.width, ListLeases { filter, after: 0, limit: 10 }).await;
+        let tags = vec![LeaseTag::of(Uuid::default())];
+        self.meter.query(self.width, FindTaggedLeases { tenant, queue: queue(), group: "g".into(), tags }).await;
         self.meter
             .query(self.width, ListPositions { page: PositionsPage { tenant, group: None, after, limit: 10 } })
             .await;
@@ -551,12 +554,14 @@ impl Subject<'_> {
             Load::RetentionQueues { after: Uuid::default() },
             Load::TopicsWithRetentionBytes { after: Uuid::default() },
             Load::Lease { tenant, lease, among: Vec::new() },
-            Load::Changed { since_us: 0, limit: 10_000 },
+            Load::Changed { since_us: 0, limit: 10_000, queues: None },
+            Load::Changed { since_us: 0, limit: 10_000, queues: Some(vec![row.queue]) },
         ] {
             self.meter.load(OTHERS, load).await;
         }
         self.meter.admin(OTHERS, Admin::Extend { tenant, lease, among: Vec::new(), for_us: 1 }).await;
         self.meter.query(1, FindEndedLeases { leases: vec![(lease, row.id)] }).await;
+
         let among = vec![(row.id, "leased".into())];
         self.meter.load(1, Load::Lease { tenant, lease, among: among.clone() }).await;
         self.meter.admin(1, Admin::Extend { tenant, lease, among, for_us: 1 }).await;

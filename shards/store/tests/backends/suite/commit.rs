@@ -54,6 +54,7 @@ pub async fn an_append_to_a_missing_partition_is_left_out(rig: &Rig) {
         movable: Vec::new(),
         may_be_cached: false,
         is_direct: false,
+        until_us: None,
         appends: vec![append(&gone, 0, 1)],
         cursors: vec![cursor(&gone, "g", 0)],
         dead: Vec::new(),
@@ -125,6 +126,7 @@ pub async fn a_cursor_is_written_only_with_the_append_that_it_needs(rig: &Rig) {
         movable: Vec::new(),
         may_be_cached: false,
         is_direct: false,
+        until_us: None,
         appends: vec![append(&one, 0, 2), append(&other, 0, 2)],
         cursors: vec![
             CursorWrite { needs_append: Some(0), ..cursor(&one, "g", 0) },
@@ -202,6 +204,7 @@ pub async fn dead_letters_are_written_only_with_their_cursors(rig: &Rig) {
         movable: Vec::new(),
         may_be_cached: false,
         is_direct: false,
+        until_us: None,
         appends: Vec::new(),
         cursors: vec![
             cursor(&partition, "made", 1),
@@ -255,6 +258,7 @@ pub async fn a_thousand_partitions_in_one_batch(rig: &Rig) {
             movable: Vec::new(),
             may_be_cached: false,
             is_direct: false,
+            until_us: None,
             appends: partitions.iter().map(|partition| append(partition, base, base + 1)).collect(),
             cursors: partitions
                 .iter()

@@ -206,7 +206,7 @@ pub async fn a_change_on_all_queues_goes_through_them_by_name(rig: &Rig) {
 pub async fn other_brokers_find_changed_groups(rig: &Rig) {
     let partition = rig.partition("q").await;
     register(rig, partition.queue, 0).await;
-    let changed = async |since_us| match rig.load(Load::Changed { since_us, limit: 10_000 }).await {
+    let changed = async |since_us| match rig.load(Load::Changed { since_us, limit: 10_000, queues: None }).await {
         Loaded::Changed { groups, .. } => groups,
         other => panic!("{other:?}"),
     };

@@ -220,7 +220,7 @@ pub async fn a_partition_by_id_comes_with_its_queue_and_groups(rig: &Rig) {
 
 pub async fn changes_are_seen_from_the_safe_time_on(rig: &Rig) {
     let Loaded::Changed { safe_us, partitions, queues, .. } =
-        rig.load(Load::Changed { since_us: i64::MAX, limit: 10_000 }).await
+        rig.load(Load::Changed { since_us: i64::MAX, limit: 10_000, queues: None }).await
     else {
         panic!("changed")
     };
@@ -229,7 +229,7 @@ pub async fn changes_are_seen_from_the_safe_time_on(rig: &Rig) {
     let stamp_us = rig.append(&partition, 0, 3).await.expect("stored");
     assert!(stamp_us >= safe_us);
     let Loaded::Changed { safe_us: later_us, partitions, queues, .. } =
-        rig.load(Load::Changed { since_us: safe_us, limit: 10_000 }).await
+        rig.load(Load::Changed { since_us: safe_us, limit: 10_000, queues: None }).await
     else {
         panic!("changed")
     };
@@ -239,10 +239,10 @@ pub async fn changes_are_seen_from_the_safe_time_on(rig: &Rig) {
         [(partition.id, 3, stamp_us)]
     );
     assert_eq!(queues.iter().map(|row| row.id).collect::<Vec<_>>(), [partition.queue]);
-    let cut = rig.load(Load::Changed { since_us: 0, limit: 0 }).await;
+    let cut = rig.load(Load::Changed { since_us: 0, limit: 0, queues: None }).await;
     assert!(matches!(cut, Loaded::Changed { partitions, queues, .. } if partitions.is_empty() && queues.is_empty()));
     let Loaded::Changed { partitions, queues, .. } =
-        rig.load(Load::Changed { since_us: stamp_us + 1, limit: 10_000 }).await
+        rig.load(Load::Changed { since_us: stamp_us + 1, limit: 10_000, queues: None }).await
     else {
         panic!("changed")
     };

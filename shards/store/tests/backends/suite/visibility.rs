@@ -55,7 +55,8 @@ async fn write(rig: &Rig, way: u64, append: Append, cursor: CursorWrite) -> bool
 
 async fn assert_visibility(rig: &Rig, partition: &PartitionRow, expected: Option<Visibility>) {
     assert_eq!(rig.partition_now(partition.id).await.expect("it exists").visibility, expected);
-    let Loaded::Changed { partitions, .. } = rig.load(Load::Changed { since_us: 0, limit: 10_000 }).await else {
+    let Loaded::Changed { partitions, .. } = rig.load(Load::Changed { since_us: 0, limit: 10_000, queues: None }).await
+    else {
         panic!("changes")
     };
     assert_eq!(partitions.iter().map(|changed| changed.visibility).collect::<Vec<_>>(), [expected]);

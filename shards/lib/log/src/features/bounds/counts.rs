@@ -261,6 +261,11 @@ impl Bounds {
         self.note_appended(queue, partition, 0);
     }
 
+    /// Whether it needs the appends of queues that may not be cached.
+    pub(crate) fn follows_appends(&self) -> bool {
+        !self.queues.is_empty()
+    }
+
     /// Notes the write of a cursor, which may also have moved it back.
     pub(crate) fn note_cursor_write(&mut self, queue: QueueId, partition: u64, mono_us: u64) {
         let Some(tally) = self.queues.get_mut(&queue) else { return };

@@ -85,6 +85,11 @@ impl Retention {
         self.sizes.grew(queue, partition, 0, mono_us);
     }
 
+    /// Whether it needs the appends of queues that may not be cached.
+    pub(crate) fn follows_appends(&self) -> bool {
+        !self.sizes.is_empty()
+    }
+
     /// Starts the jobs that are due.
     pub(crate) fn emit(&mut self, core: &mut Core) {
         if self.is_round_due(core.mono_us) {

@@ -97,6 +97,10 @@ impl LimitedQueue {
 }
 
 impl SizeLimits {
+    pub(super) fn is_empty(&self) -> bool {
+        self.queues.is_empty()
+    }
+
     pub(super) fn due_us(&self) -> Option<u64> {
         self.schedule.first().filter(|_| !self.in_flight).map(|&(due_us, _)| due_us)
     }

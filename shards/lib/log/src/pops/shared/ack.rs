@@ -38,6 +38,10 @@ impl SharedAcks {
         self.settled.is_empty()
     }
 
+    pub(crate) fn drop_changes(&mut self) {
+        (self.letters, self.settled, self.released, self.renewed) = Default::default();
+    }
+
     /// Decides which of the live leases in these spans are renewed, and which have anything to release. Returns how many
     /// messages each has afterwards.
     fn decide_leases(&mut self, own: &[Span], now_us: i64) -> BTreeMap<LeaseId, u64> {

@@ -54,7 +54,7 @@ fn cursor(node: &Node) -> &CursorRow {
     node.store.cursors.values().next().expect("the group has popped")
 }
 
-fn pop(batch: u64, wait_ms: u64) -> PopRequest {
+pub fn pop(batch: u64, wait_ms: u64) -> PopRequest {
     let Request::Pop(usual) = directed::pop(wait_ms, false) else { unreachable!("a pop") };
     PopRequest { batch: batch as u32, ..usual }
 }

@@ -130,6 +130,10 @@ impl Store {
         self.cache_or_sync(work);
         match work {
             Work::Load(load) => Done::Loaded(self.load(load, now_us)),
+            Work::Commit(batch) if batch.until_us.is_some_and(|until_us| until_us < now_us) => {
+                let (stamps, cursors) = (vec![None; batch.appends.len()], vec![false; batch.cursors.len()]);
+                Done::Committed(Committed { now_us, stamps, moved: Vec::new(), cursors })
+            }
             Work::Commit(batch) => Done::Committed(self.commit(batch, now_us)),
             Work::Bundles(bundles) => Done::Bundled(self.bundles(bundles, now_us)),
             Work::Create(creates) => Done::Created(creates.iter().map(|create| self.create(create, now_us)).collect()),
@@ -330,7 +334,13 @@ impl Store {
                 Loaded::Queues(queues.take(QUEUES_PER_PAGE as usize).map(|row| (row.clone(), Vec::new())).collect())
             }
             Load::TopicsWithRetentionBytes { .. } => unreachable!("the log does not ask for them"),
-            Load::Changed { since_us, .. } => self.changes(*since_us, now_us),
+            Load::Changed { since_us, queues, .. } => {
+                let mut changes = self.changes(*since_us, now_us);
+                if let (Loaded::Changed { partitions, .. }, Some(queues)) = (&mut changes, queues) {
+                    partitions.retain(|changed| queues.contains(&changed.queue));
+                }
+                changes
+            }
         }
     }
 

@@ -86,6 +86,17 @@ pub enum Administration {
     ConfigSet,
 }
 
+/// A durable queue that several brokers use. The store role defines its keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SharedQueue {
+    /// The queue.
+    pub queue: u64,
+    /// One of its groups.
+    pub group: Option<u64>,
+    /// Whether each broker serves a share of the partitions for that group.
+    pub is_split: bool,
+}
+
 /// A message between brokers. The handshake has frames of its own, see [`Dialer`](super::Dialer).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
@@ -101,6 +112,8 @@ pub enum Message {
     HasUsers(bool),
     /// The peers that the sender hears.
     View(View),
+    /// A queue has a home.
+    Shared(SharedQueue),
     /// A queue's options have changed.
     ConfigSet(QueueName),
     /// A queue is gone.
@@ -133,6 +146,7 @@ const MAINTENANCE: u8 = 40;
 const POP_MAINTENANCE: u8 = 41;
 const HAS_USERS: u8 = 50;
 const VIEW: u8 = 51;
+const SHARED: u8 = 52;
 
 #[derive(Serialize)]
 struct Items<T> {
@@ -166,7 +180,12 @@ impl Message {
                 .sum(),
             Self::ConfigSet(queue) | Self::ConfigDelete(queue) | Self::EphemeralAdmin(_, queue) => queue.queue.len(),
             Self::View(view) => size_of_val(&*view.peers),
-            Self::Heartbeat | Self::Leaving | Self::Maintenance(_) | Self::PopMaintenance(_) | Self::HasUsers(_) => 0,
+            Self::Heartbeat
+            | Self::Leaving
+            | Self::Maintenance(_)
+            | Self::PopMaintenance(_)
+            | Self::HasUsers(_)
+            | Self::Shared(_) => 0,
         };
         size_of::<Self>() + held
     }
@@ -197,6 +216,7 @@ impl Message {
             HAS_USERS => Self::HasUsers(json::<Flag>(tag, payload)?.enabled),
             VIEW if payload.len() > VIEW_BYTES_MAX => return Err(MessageError { tag }),
             VIEW => Self::View(json(tag, payload)?),
+            SHARED => Self::Shared(json(tag, payload)?),
             CONFIG_SET => Self::ConfigSet(json(tag, payload)?),
             CONFIG_DELETE => Self::ConfigDelete(json(tag, payload)?),
             EPHEMERAL_ADMIN => {
@@ -216,7 +236,8 @@ impl Message {
             | Self::Maintenance(_)
             | Self::PopMaintenance(_)
             | Self::View(_)
-            | Self::HasUsers(_) => None,
+            | Self::HasUsers(_)
+            | Self::Shared(_) => None,
         };
         if name.is_some_and(|name| name.len() > NAME_BYTES_MAX) {
             return Err(MessageError { tag });
@@ -240,6 +261,7 @@ impl Message {
             Self::Leaving => (LEAVING, b"{}".to_vec()),
             Self::HasUsers(enabled) => (HAS_USERS, json(&Flag { enabled: *enabled })),
             Self::View(view) => (VIEW, json(view)),
+            Self::Shared(shared) => (SHARED, json(shared)),
             Self::ConfigSet(queue) => (CONFIG_SET, json(queue)),
             Self::ConfigDelete(queue) => (CONFIG_DELETE, json(queue)),
             Self::EphemeralAdmin(op, queue) => (EPHEMERAL_ADMIN, json(&Admin { op: op.clone(), queue: queue.clone() })),
@@ -296,6 +318,7 @@ mod tests {
             Message::Dirty(vec![candidate.clone(), Candidate { place: place("r", None), group: None }]),
             Message::Leaving,
             Message::HasUsers(true),
+            Message::Shared(SharedQueue { queue: u64::MAX, group: Some(1), is_split: true }),
             Message::View(View::default()),
             Message::ConfigSet(queue.clone()),
             Message::ConfigDelete(queue.clone()),
