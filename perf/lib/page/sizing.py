@@ -97,4 +97,5 @@ def page(results: Results) -> Iterator[str]:
 
     Cores beyond the computed number add little to that load. Several brokers on one large machine can use them. Give each its own cores
     with `taskset` or systemd's `CPUAffinity=`. `QUEEN_DATA_CPUS` alone would leave their stores on the same core.
+    A job queue [uses all of them](scaling.md#more-brokers-for-jobs) if it has many partitions.
     """

@@ -46,8 +46,10 @@ class Contest:
             yield Measured(f"p99 {side}", statistics.median(report["p99"] for report in reports) / 1e3, "ms", note=longest)
             if self.delay_s:
                 yield Measured(f"CPU of the delaying proxy {side}", max(report["own_cores"] for report in reports), "cores")
-        yield Measured.ratio("rate, three over one", ratios("rate_per_s"), at_least=0.5)
-        yield Measured.ratio("p99, three over one", ratios("p99"), at_most=4)
+        # No home serves pops with autoAck.
+        rate_min, p99_max = (0.8, 2) if self.verb == "push" else (0.5, 4)
+        yield Measured.ratio("rate, three over one", ratios("rate_per_s"), at_least=rate_min)
+        yield Measured.ratio("p99, three over one", ratios("p99"), at_most=p99_max)
         served = min((three["served"] for _, three in pairs), key=lambda counts: min(counts) / sum(counts))
         yield Measured("smallest share of a broker", min(served) / sum(served), at_least=0.2, note=" : ".join(map(str, served)))
         for name, counts in ("failed requests", ("errors", "retries")), ("faulty messages", FAULTS):
@@ -76,7 +78,7 @@ def balancer(bench: Bench, brokers: list[Member]) -> int:
     """Returns a port whose connections go to these brokers in turn."""
     need_commands({"haproxy": "haproxy"})
     port = free_port(bench.running)
-    lines = ["global", "nbthread 1", "maxconn 200", "listen brokers", f"bind {HOST}:{port}", "mode tcp", "balance roundrobin"]
+    lines = ["global", "nbthread 1", "maxconn 1000", "listen brokers", f"bind {HOST}:{port}", "mode tcp", "balance roundrobin"]
     lines += [f"server {broker.name} {HOST}:{broker.port}" for broker in brokers]
     file = bench.directory / f"haproxy-{port}.cfg"
     file.write_text("\n".join(lines) + "\n")

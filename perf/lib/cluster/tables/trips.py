@@ -9,7 +9,7 @@ import itertools
 import statistics
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 
 from ...harness.children import Failed
@@ -43,8 +43,8 @@ def http(bench: Bench, brokers: list[Member]) -> Steps:
         return across if len(brokers) > 1 else 1
 
     def cycle() -> Steps:
-        """It takes ten turns, so the next one begins at the broker that has no part in its last step."""
-        acks = []
+        """It takes thirteen turns, so the next one begins at the broker that has no part in its last step."""
+        acks: list[dict[str, str]] = []
         yield "push", wanted(2), lambda: next(turns).push("jobs")
         yield "pop", wanted(3), lambda: acks.append(next(turns).pop("jobs"))
         yield "ack", wanted(2), lambda: next(turns).call("ack", acks[0])
@@ -54,13 +54,15 @@ def http(bench: Bench, brokers: list[Member]) -> Steps:
         operations = [{"type": "ack", **next(turns).pop("jobs")}, {"type": "push", "items": [{"queue": "done", "payload": 1}]}]
         body = {"operations": operations, "kv": [{"op": "put", "ns": "n", "key": "k", "value": 1, "forever": True}]}
         yield "transaction with an ack, a push and a key", wanted(3), lambda: next(turns).call("transaction", body)
-        waiting = pool.submit(next(turns).pop, "jobs", "wait=true&autoAck=true")
 
-        def deliver() -> None:
+        def deliver(waiting: Future[dict[str, str]]) -> None:
             next(turns).push("jobs")
-            waiting.result()
+            acks.append(waiting.result())
 
-        yield "push to a waiting pop", wanted(3), deliver
+        yield "push to a waiting pop", wanted(2), partial(deliver, pool.submit(next(turns).pop, "jobs", "wait=true"))
+        next(turns).call("ack", acks[1])
+        waiting = pool.submit(next(turns).pop, "jobs", "wait=true&autoAck=true")
+        yield "push to a waiting pop with autoAck", wanted(3), partial(deliver, waiting)
 
     return warmed([cycle] * REPEATS)
 
