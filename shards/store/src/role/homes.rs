@@ -19,8 +19,9 @@ use queen_wire::mesh::PartitionHint;
 use super::{Role, shared_queues::SharedQueues};
 use crate::StoreConfig;
 
-/// After this long without an outcome, a pulse has the database's clock read. If that does not answer either, there is no pulse.
+/// If the database has not answered for this long, the broker tests it by reading its clock.
 const DOUBT_US: u64 = 50_000;
+/// If it has not answered for this long, the broker stops giving its pulse.
 const STALL_US: u64 = 200_000;
 
 /// Only a broker with peers and a database that they may share has one.

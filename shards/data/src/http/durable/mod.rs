@@ -42,7 +42,6 @@ mod topics;
 mod traces;
 mod transaction;
 
-use crate::peers::HomedRequest;
 use std::{
     pin::Pin,
     rc::Rc,
@@ -85,6 +84,7 @@ use self::{
     topics::TopicPlan,
     transaction::TransactionPlan,
 };
+use crate::peers::HomedRequest;
 use crate::{
     http::{
         call::{StoreResult, StoreWork},

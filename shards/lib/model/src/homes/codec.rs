@@ -37,7 +37,6 @@ const DECLINED: u8 = 5;
 
 /// What a first broker asks.
 #[derive(Debug)]
-
 pub enum HomeAsk {
     /// For a [`Pulse`].
     Pulse,
