@@ -46,11 +46,14 @@ pub enum Feature {
     KafkaRemapping,
     /// The `sla` of an ephemeral queue may be a target on replies, which an older broker cannot parse.
     ReplySla,
+    /// Retries wait outside their cursor's row, spans are stored as changes, groups can be paused, and dead letters can expire. An
+    /// older broker would misread such spans, and ignore the rest.
+    JobControl,
 }
 
 impl Feature {
     /// All features that this broker knows, oldest first.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::KafkaTransactions,
         Self::BodiesApart,
         Self::Timers,
@@ -67,6 +70,7 @@ impl Feature {
         Self::SharedLeases,
         Self::KafkaRemapping,
         Self::ReplySla,
+        Self::JobControl,
     ];
 
     /// Its name in the store, in settings and in the API.
@@ -89,6 +93,7 @@ impl Feature {
             Self::SharedLeases => "shared-leases",
             Self::KafkaRemapping => "kafka-remapping",
             Self::ReplySla => "reply-sla",
+            Self::JobControl => "job-control",
         }
     }
 
@@ -112,6 +117,7 @@ impl Feature {
             Self::SharedLeases => "Queues take the option leaseMode, and Kafka clients get share groups",
             Self::KafkaRemapping => "kafkaPartitions can be changed until a Kafka client uses the topic",
             Self::ReplySla => "The option sla takes targets on the replies to calls",
+            Self::JobControl => "Any number of retries can wait, groups can be paused, and dead letters can expire",
         }
     }
 
@@ -132,7 +138,8 @@ impl Feature {
             | Self::Streams
             | Self::SharedLeases
             | Self::KafkaRemapping
-            | Self::ReplySla => false,
+            | Self::ReplySla
+            | Self::JobControl => false,
             Self::BodiesApart | Self::Journal => true,
         }
     }
