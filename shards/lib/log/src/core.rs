@@ -47,6 +47,8 @@ pub(crate) struct Core<F: Feature> {
     pub(crate) config: LogConfig,
     pub(crate) requires_encryption: bool,
     pub(crate) has_job_options: bool,
+    /// Whether the store has that feature.
+    pub(crate) has_job_control: bool,
     pub(crate) mono_us: u64,
     pub(crate) clock: StoreClock,
     random: u64,
@@ -98,6 +100,7 @@ impl<F: Feature> Core<F> {
             config,
             requires_encryption: false,
             has_job_options: false,
+            has_job_control: false,
             mono_us: 0,
             clock: StoreClock::default(),
             random: config.seed | 1,

@@ -198,6 +198,9 @@ pub enum GroupAction {
     /// Changes where it starts in partitions in which it has no cursor: at the first message with this timestamp or a
     /// later one. Only applies where it is registered, and to queues with Read.
     StartFrom(i64, Clearance),
+    /// Pauses or resumes it. That counts as one changed registration wherever it has one or has cursors, and always for queue
+    /// mode. Without a registration, it gets one for the time of the pause.
+    Pause(bool),
 }
 
 impl GroupAction {

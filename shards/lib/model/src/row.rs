@@ -77,6 +77,8 @@ pub struct GroupRow {
     pub created_us: i64,
     /// Whether it only gets the newest message of each partition.
     pub conflation: bool,
+    /// Whether an operator has paused it, so that it gets no messages.
+    pub is_paused: bool,
 }
 
 /// The group of pops that name no group.

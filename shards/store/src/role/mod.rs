@@ -497,6 +497,9 @@ impl Role {
             peers.set_switches(confirmed);
         }
         let Some(control) = self.control.known() else { return };
+        if control.features.contains(Feature::JobControl) {
+            self.log.enable_job_control();
+        }
         let timer_mode = timer_mode(control);
         if self.timer_mode.replace(timer_mode) != Some(timer_mode) {
             self.log.set_timer_mode(timer_mode, self.now_us());

@@ -232,8 +232,14 @@ mod tests {
 
     #[test]
     fn only_older_messages_count_as_lag() {
-        let registered =
-            GroupRow { group: "new".into(), mode: "all".into(), from_us: 0, created_us: 0, conflation: false };
+        let registered = GroupRow {
+            group: "new".into(),
+            mode: "all".into(),
+            from_us: 0,
+            created_us: 0,
+            conflation: false,
+            is_paused: false,
+        };
         let without_cursor = GroupPosition { has_cursor: false, ..row("a", 1, QUEUE_MODE, 9) };
         let registered = GroupPosition { row: Some(registered), has_cursor: false, ..row("a", 1, "new", 9) };
         let rows = vec![without_cursor, row("a", 1, "g", 2), row("a", 1, "h", 3), registered.clone()];

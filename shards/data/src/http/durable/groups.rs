@@ -209,8 +209,14 @@ mod tests {
     }
 
     fn sum(group: &str, age_us: Option<i64>, consumed: u64) -> String {
-        let row =
-            GroupRow { group: group.into(), mode: "all".into(), from_us: 0, created_us: 1_500_000, conflation: true };
+        let row = GroupRow {
+            group: group.into(),
+            mode: "all".into(),
+            from_us: 0,
+            created_us: 1_500_000,
+            conflation: true,
+            is_paused: false,
+        };
         let row = (group != QUEUE_MODE).then_some(row);
         let (queue, group) = ("q".into(), group.into());
         let sum = GroupSum {

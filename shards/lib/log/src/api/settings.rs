@@ -52,6 +52,11 @@ impl<T: Copy> Log<T> {
         self.core.has_job_options = true;
     }
 
+    /// Tells the log that the store has the feature `job-control`.
+    pub fn enable_job_control(&mut self) {
+        self.core.has_job_control = true;
+    }
+
     /// Sets the interval at which retention runs over all queues of the store.
     pub fn set_retention_interval(&mut self, interval_us: u64, mono_us: u64) {
         self.features.retention.set_interval(interval_us, mono_us);

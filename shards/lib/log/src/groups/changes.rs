@@ -22,6 +22,10 @@ impl<F: Feature> Core<F> {
         let has_target = queue.is_some_and(|queue| self.cache[queue].row.options.sla().is_some());
         self.reports.replays_mut().note_change(changed, has_target);
         let Some(queue) = queue else { return false };
+        if changed.row.as_ref().is_some_and(|row| row.is_paused) {
+            // A pop that needs no registration would not look for one.
+            self.group_of(queue, &changed.group);
+        }
         let Some(&key) = self.cache[queue].groups.get(&changed.group) else {
             // A read in flight may bring its registration from before.
             self.cache[queue].groups_changed_by = self.jobs.last();

@@ -31,6 +31,9 @@ const GROUP_CHANGES_KEPT_US: i64 = 86_000_000_000;
 /// While the store has more changes than it reports, everything is read again at this interval.
 const REREAD_US: u64 = 10_000_000;
 
+/// A broker that delivers messages refreshes at least this often.
+const AGE_MAX_US: u64 = 1_000_000;
+
 /// The schedule of refreshes.
 #[derive(Debug, Default)]
 pub(crate) struct Refresh {
@@ -49,6 +52,8 @@ pub(crate) struct Refresh {
     missed_changes: bool,
     missed_groups: bool,
     reread_due_us: u64,
+    /// When the last one started.
+    started_us: u64,
     /// Operations that wait for the next refresh. The one in flight started before they came, so it may miss changes.
     queued_ops: Vec<OpKey>,
     /// Operations that wait for the refresh in flight.
@@ -63,6 +68,12 @@ impl Refresh {
     /// Requests a refresh at once, because another broker has reported a change.
     pub(crate) fn request(&mut self, refresh_intervals_us: Option<(u64, u64)>) {
         self.requested = refresh_intervals_us.is_some();
+    }
+
+    /// The same if none has started for a while. A broker whose pops always find messages would not hear of a pause otherwise,
+    /// unless the mesh tells it.
+    pub(crate) fn request_if_old(&mut self, refresh_intervals_us: Option<(u64, u64)>, mono_us: u64) {
+        self.requested |= refresh_intervals_us.is_some() && mono_us >= self.started_us + AGE_MAX_US;
     }
 
     /// Moves the horizon back, because the store's clock was set back by at most this much.
@@ -93,7 +104,7 @@ impl<F: Feature> Core<F> {
         if refresh.in_flight || !for_all && refresh.queued_ops.is_empty() {
             return;
         }
-        refresh.in_flight = true;
+        (refresh.in_flight, refresh.started_us) = (true, self.mono_us);
         refresh.for_all = for_all;
         refresh.requested = false;
         self.refresh.waiting_ops = std::mem::take(&mut self.refresh.queued_ops);

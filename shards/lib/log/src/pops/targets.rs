@@ -153,8 +153,14 @@ impl<F: Feature> Core<F> {
         let group = &mut self.groups[group];
         if &*group.name == QUEUE_MODE && group.row.is_none() {
             let name = Arc::clone(&group.name);
-            group.row =
-                Some(GroupRow { group: name, mode: "all".into(), from_us: 0, created_us: 0, conflation: false });
+            group.row = Some(GroupRow {
+                group: name,
+                mode: "all".into(),
+                from_us: 0,
+                created_us: 0,
+                conflation: false,
+                is_paused: false,
+            });
         }
     }
 

@@ -15,7 +15,8 @@ macro_rules! own_tables {
         "c.relnamespace = to_regnamespace('queen') AND (c.relname IN ('state', 'ephemeral_queue', 'queue', 'partition',
             'segment', 'cursor', 'queue_group', 'dead_letter', 'lane', 'dropped_partition', 'feature',
             'restart', 'server_run', 'holder', 'body', 'timer', 'timer_count', 'queue_key', 'key_writer', 'tier', 'object',
-            'access_head', 'access_entry', 'stream_query', 'stream_state', 'first_pop') OR c.relname ~ '^body_[0-9]+$')"
+            'access_head', 'access_entry', 'stream_query', 'stream_state', 'first_pop', 'shelf', 'shelved')
+            OR c.relname ~ '^body_[0-9]+$')"
     };
 }
 pub(crate) use own_tables;

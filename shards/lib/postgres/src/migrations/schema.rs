@@ -62,6 +62,7 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_3_31.sql")),
     Migration::Additive(include_str!("schema_3_32.sql")),
     Migration::Additive(include_str!("schema_3_33.sql")),
+    Migration::Additive(include_str!("schema_3_34.sql")),
 ];
 
 /// The version that this broker writes.

@@ -65,7 +65,7 @@ const POSITIONS: Sql = Sql {
                 0, NULL, NULL, false, 0, NULL, 0, NULL
             FROM page p CROSS JOIN LATERAL ",
  groups_of!("p.queue_id"),
- " g WHERE ",
+ " g WHERE g.group_name <> $6 AND ",
  has_no_cursor!("p.id", "g.group_name"),
  " AND NOT ",
  is_hidden_from_group!("p.name"),
@@ -273,6 +273,39 @@ const START_FROM: Sql = Sql {
     ),
     types: &[Type::UUID_ARRAY, Type::TEXT, Type::INT8],
 };
+/// Gives a group without a registration one for a pause. Parameters: 1 queues, 2 group, 3 whether that is queue mode.
+const REGISTER_PAUSED: Sql = Sql {
+    text: concat!(
+        "INSERT INTO queen.queue_group (queue_id, group_name, mode, from_us, created_us, conflation, paused_us)
+        SELECT q.id, $2, CASE WHEN $3 THEN 'all' ELSE 'new' END, CASE WHEN $3 THEN 0 ELSE t.us END, t.us, false, t.us
+        FROM (SELECT (extract(epoch FROM now()) * 1000000)::int8 AS us) t, unnest($1) AS w(id) CROSS JOIN LATERAL ",
+        queue_by_id!("w.id"),
+        " q WHERE $3 OR EXISTS (SELECT FROM queen.partition p WHERE p.queue_id = q.id AND NOT ",
+        has_no_cursor!("p.id", "$2"),
+        " OFFSET 0) ORDER BY q.id ON CONFLICT DO NOTHING"
+    ),
+    types: &[Type::UUID_ARRAY, Type::TEXT, Type::BOOL],
+};
+/// Parameters: 1 queues, 2 group, 3 whether it is paused from now on.
+const PAUSE: Sql = Sql {
+    text: concat!(
+        "WITH forgotten AS (
+            DELETE FROM queen.queue_group g
+            WHERE g.queue_id = ANY($1) AND g.group_name = $2 AND NOT $3 AND g.paused_us = g.created_us
+            RETURNING g.queue_id
+        ), registered AS (
+            UPDATE queen.queue_group g SET paused_us = CASE WHEN $3 THEN
+                coalesce(g.paused_us, greatest((extract(epoch FROM now()) * 1000000)::int8, g.created_us + 1)) END
+            WHERE g.queue_id = ANY($1) AND g.group_name = $2 AND ($3 OR g.paused_us IS DISTINCT FROM g.created_us)
+            RETURNING g.*
+        ), changed AS MATERIALIZED (
+            SELECT queue_id, 0::int8 AS cursors, 1::int8 AS registrations
+            FROM (SELECT queue_id FROM forgotten UNION ALL SELECT queue_id FROM registered) g
+        ), ",
+        noted!("(SELECT * FROM registered WHERE queue_id = c.queue_id) g ON true")
+    ),
+    types: &[Type::UUID_ARRAY, Type::TEXT, Type::BOOL],
+};
 /// The groups that were changed since a time.
 pub(crate) const CHANGED: Sql = Sql {
     text: concat!(
@@ -398,6 +431,11 @@ impl Run<ChangeCursors<'_>> for Session {
                 staged_offsets::forget_group_with(self, (*tenant, group), (&queues, None), (&DELETE, &deletion)).await?
             }
             GroupAction::StartFrom(from_us, _) => self.query(&START_FROM, &[&queues, &&**group, from_us]).await?,
+            GroupAction::Pause(is_paused) => {
+                let register: [&(dyn ToSql + Sync); 3] = [&queues, &&**group, &(&**group == QUEUE_MODE)];
+                let pause: [&(dyn ToSql + Sync); 3] = [&queues, &&**group, is_paused];
+                self.transaction(&[(&REGISTER_PAUSED, &register), (&PAUSE, &pause)]).await?.swap_remove(1)
+            }
         };
         for row in &rows {
             changed.cursors += count(row, 3)?;

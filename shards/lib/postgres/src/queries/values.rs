@@ -132,7 +132,7 @@ pub(crate) use is_snapshot;
 /// The columns of [`group`], from the table `g`.
 macro_rules! group_columns {
     () => {
-        "g.group_name, g.mode, g.from_us, g.created_us, g.conflation"
+        "g.group_name, g.mode, g.from_us, g.created_us, g.conflation, g.paused_us"
     };
 }
 /// The columns of [`cursor`], from the table `c`. If an older broker has written the row last, its failures
@@ -255,6 +255,7 @@ pub(crate) fn group(row: &Row, at: usize) -> Result<GroupRow, QueryError> {
         from_us: get(row, at + 2)?,
         created_us: get(row, at + 3)?,
         conflation: get(row, at + 4)?,
+        is_paused: get::<Option<i64>>(row, at + 5)?.is_some(),
     })
 }
 

@@ -102,6 +102,8 @@ pub(crate) const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_5_34.sql")),
     // 5.35: the first join of a Kafka group.
     Migration::Additive(include_str!("schema_5_35.sql")),
+    // 5.36: paused groups, changes of spans, and shelves.
+    Migration::Additive(include_str!("schema_5_36.sql")),
 ];
 
 /// The version that this broker writes.

@@ -27,7 +27,7 @@ pub(crate) const PARTITION_FROM: &str = "partition p LEFT JOIN segment s
     ON s.partition_id = p.id AND s.base = (SELECT max(n.base) FROM segment n WHERE n.partition_id = p.id)
     LEFT JOIN segment_visibility v ON v.partition_id = p.id AND v.base = s.base";
 /// The columns of [`group`].
-pub(crate) const GROUP: &str = "g.group_name, g.mode, g.from_us, g.created_us, g.conflation";
+pub(crate) const GROUP: &str = "g.group_name, g.mode, g.from_us, g.created_us, g.conflation, g.paused_us";
 /// The columns of [`cursor`]. If an older broker has written the row last, its failures count for the next message, and
 /// the length of the lease is unknown.
 pub(crate) const CURSOR: &str = "c.partition_id, c.group_name, c.version, c.next, c.run_end, c.lease_id, \
@@ -106,6 +106,7 @@ pub(crate) fn group(row: &Row<'_>) -> Result<GroupRow> {
         from_us: row.get(2)?,
         created_us: row.get(3)?,
         conflation: row.get(4)?,
+        is_paused: row.get::<_, Option<i64>>(5)?.is_some(),
     })
 }
 

@@ -46,7 +46,7 @@ const POSITIONS: &str = concat!(
         SELECT p.*, g.group_name, iif(g.from_us <= 0, 0, coalesce((SELECT s.stable FROM segment_end s
             WHERE s.partition_id = p.id AND s.stamp_us < g.from_us ORDER BY s.base DESC LIMIT 1), 0)), 0, NULL, NULL, 0, 0, NULL, 0,
             NULL
-        FROM page p CROSS JOIN queue_group g ON g.queue_id = p.queue_id
+        FROM page p CROSS JOIN queue_group g ON g.queue_id = p.queue_id AND g.group_name <> :queue_mode
         WHERE NOT EXISTS (SELECT 1 FROM cursor c WHERE c.partition_id = p.id AND c.group_name = g.group_name)
             AND NOT ",
     is_hidden_from_group!("p.name"),
@@ -57,7 +57,7 @@ const POSITIONS: &str = concat!(
         UNION ALL
         SELECT p.*, NULL, 0, 0, NULL, NULL, 0, 0, NULL, 0, NULL FROM page p
     )
-    SELECT g.group_name, g.mode, g.from_us, g.created_us, g.conflation, p.queue, p.number, p.name, p.id, p.group_name,
+    SELECT g.group_name, g.mode, g.from_us, g.created_us, g.conflation, g.paused_us, p.queue, p.number, p.name, p.id, p.group_name,
         p.has_cursor, p.pending, iif(p.group_name IS NOT NULL AND p.pending > 0, (SELECT s.stamp_us FROM segment s
             WHERE s.partition_id = p.id AND s.base <= p.start ORDER BY s.base DESC LIMIT 1), NULL),
         p.consumed, p.lease_id, coalesce(p.lease_until_us > :now_us, 0), iif(p.run_end > p.start, p.run_end, NULL),
@@ -147,12 +147,12 @@ impl Run<CursorPage<'_>> for File<'_> {
         })?;
         let (mut positions, mut partitions) = (Positions::default(), Vec::new());
         while let Some(row) = found.next()? {
-            let place = PartitionPageKey { queue: columns::text(row, 5)?, partition: columns::count(row, 6)? };
-            if row.get_ref(9)?.as_str_or_null()?.is_some() {
+            let place = PartitionPageKey { queue: columns::text(row, 6)?, partition: columns::count(row, 7)? };
+            if row.get_ref(10)?.as_str_or_null()?.is_some() {
                 positions.rows.push(position(row, place, now_us)?);
             } else {
                 let partition =
-                    Partition { id: columns::id(row, 8)?, number: place.partition, name: columns::text(row, 7)? };
+                    Partition { id: columns::id(row, 9)?, number: place.partition, name: columns::text(row, 8)? };
                 partitions.push((Arc::clone(&place.queue), partition));
                 positions.end = (partitions.len() == *limit as usize).then_some(place);
             }
@@ -163,25 +163,25 @@ impl Run<CursorPage<'_>> for File<'_> {
 
 fn position(row: &Row<'_>, place: PartitionPageKey, now_us: i64) -> Result<GroupPosition> {
     let is_registered = row.get_ref(0)?.as_str_or_null()?.is_some();
-    let oldest_us: Option<i64> = row.get(12)?;
-    let delay = Delay::decode(row.get_ref(17)?.as_blob_or_null()?.unwrap_or_default(), row.get(18)?);
+    let oldest_us: Option<i64> = row.get(13)?;
+    let delay = Delay::decode(row.get_ref(18)?.as_blob_or_null()?.unwrap_or_default(), row.get(19)?);
     Ok(GroupPosition {
         place,
-        partition: columns::text(row, 7)?,
-        id: columns::id(row, 8)?,
-        group: columns::text(row, 9)?,
+        partition: columns::text(row, 8)?,
+        id: columns::id(row, 9)?,
+        group: columns::text(row, 10)?,
         row: if is_registered { Some(columns::group(row)?) } else { None },
-        has_cursor: row.get(10)?,
-        next: columns::count(row, 19)?,
-        pending: columns::count(row, 11)?,
+        has_cursor: row.get(11)?,
+        next: columns::count(row, 20)?,
+        pending: columns::count(row, 12)?,
         oldest_us,
         age_us: oldest_us.map(|oldest_us| (now_us - oldest_us).max(0)),
-        consumed: columns::count(row, 13)?,
-        lease: row.get::<_, Option<[u8; 16]>>(14)?.map(Uuid),
-        is_leased: row.get(15)?,
-        run_end: row.get::<_, Option<i64>>(16)?.map(i64::cast_unsigned),
-        delayed_until_us: delay.holds(columns::count(row, 19)?, now_us).then_some(delay.until_us),
-        unfinished: Unfinished::all_due(columns::count(row, 20)?),
+        consumed: columns::count(row, 14)?,
+        lease: row.get::<_, Option<[u8; 16]>>(15)?.map(Uuid),
+        is_leased: row.get(16)?,
+        run_end: row.get::<_, Option<i64>>(17)?.map(i64::cast_unsigned),
+        delayed_until_us: delay.holds(columns::count(row, 20)?, now_us).then_some(delay.until_us),
+        unfinished: Unfinished::all_due(columns::count(row, 21)?),
     })
 }
 
@@ -213,7 +213,7 @@ impl Run<ChangeCursors<'_>> for File<'_> {
                 GroupAction::Seek { partition, .. } => {
                     staged_offsets::forget_group(connection, *tenant, group, queue, partition.as_deref())?;
                 }
-                GroupAction::StartFrom(..) => {}
+                GroupAction::StartFrom(..) | GroupAction::Pause(_) => {}
             }
             let (cursors, registrations) = change_on(connection, queue, group, action, now_us)?;
             changed.cursors += cursors;
@@ -274,8 +274,22 @@ fn change_on(
             let registrations = connection.change(sql, params![queue.0, group, from_us])?;
             (0, registrations)
         }
+        GroupAction::Pause(is_paused) => (0, pause(connection, queue, group, *is_paused, now_us)?),
     };
     Ok((cursors as u64, registrations as u64))
+}
+
+/// Pauses or resumes a group. Returns 1 if the queue has it.
+fn pause(connection: &Connection, queue: QueueId, group: &str, is_paused: bool, now_us: i64) -> Result<usize> {
+    let sql = "INSERT OR IGNORE INTO queue_group (queue_id, group_name, mode, from_us, created_us, conflation, paused_us)
+        SELECT ?1, ?2, iif(?3, 'all', 'new'), iif(?3, 0, ?4), ?4, 0, ?4 WHERE ?3 OR EXISTS (
+            SELECT 1 FROM partition p CROSS JOIN cursor c ON c.partition_id = p.id AND c.group_name = ?2 WHERE p.queue_id = ?1)";
+    connection.change(sql, params![queue.0, group, group == QUEUE_MODE, now_us])?;
+    let sql = "DELETE FROM queue_group WHERE queue_id = ?1 AND group_name = ?2 AND paused_us = created_us AND NOT ?3";
+    let deleted = connection.change(sql, params![queue.0, group, is_paused])?;
+    let sql = "UPDATE queue_group SET paused_us = iif(?3, coalesce(paused_us, max(?4, created_us + 1)), NULL)
+        WHERE queue_id = ?1 AND group_name = ?2";
+    Ok(deleted + connection.change(sql, params![queue.0, group, is_paused, now_us])?)
 }
 
 pub(crate) fn registration(connection: &Connection, queue: QueueId, group: &str) -> Result<Option<GroupRow>> {

@@ -222,7 +222,7 @@ fn prefix_of(change: &GroupChange) -> String {
 /// Keeps the open transactions of facades from committing their offsets over a change.
 async fn drop_staged<D: FacadeQueries>(db: &D, change: &GroupChange) -> Result<(), D::Error> {
     let partition = match &change.action {
-        GroupAction::StartFrom(..) => return Ok(()),
+        GroupAction::StartFrom(..) | GroupAction::Pause(_) => return Ok(()),
         GroupAction::Delete { .. } => None,
         GroupAction::Seek { partition, .. } => partition.as_ref(),
     };

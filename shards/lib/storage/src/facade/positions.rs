@@ -179,6 +179,7 @@ async fn lay_over<D: FacadeQueries>(
             from_us: 0,
             created_us: queue.created_us,
             conflation: false,
+            is_paused: false,
         });
         let offsets: Vec<_> = keyed.iter().filter_map(|(&id, keyed)| Some((id, keyed.offset()?))).collect();
         let lags = db.run(&LagsFrom { offsets: &offsets }).await?;

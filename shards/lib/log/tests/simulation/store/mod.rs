@@ -676,6 +676,7 @@ impl Store {
                     },
                     created_us: now_us,
                     conflation: *conflation,
+                    is_paused: false,
                 });
                 Created::Group { row: row.clone(), is_new }
             }
@@ -851,6 +852,9 @@ impl Store {
                     self.cursors.retain(|(id, name), _| name != group || partitions[id].queue != queue);
                     let is_deleted = *registration && self.groups.remove(&key).is_some();
                     (before - self.cursors.len(), u64::from(is_deleted))
+                }
+                GroupAction::Pause(is_paused) => {
+                    (0, self.groups.get_mut(&key).map(|row| row.is_paused = *is_paused).is_some().into())
                 }
                 GroupAction::StartFrom(from_us, _) => match self.groups.get_mut(&key) {
                     Some(row) => {
