@@ -21,7 +21,7 @@ use super::{Scan, timed::Timed};
 use crate::{
     OpKey, PartitionSlot, QueueSlot,
     meter::HashMap,
-    picker::Position,
+    picker::{Position, Turn},
     pops::CachedSpans,
     rows::{EvictionState, Partition, Queue, shrink},
 };
@@ -90,6 +90,10 @@ pub(crate) struct Cursor {
     pub(crate) lost_claims: u8,
     /// The end of what this broker has delivered. The position forgets that when a retry takes a smaller batch.
     pub(crate) delivered_until: u64,
+    /// Whether retries or new messages come next, if leases are per message.
+    pub(crate) turn: Turn,
+    /// With a partition lease, the end of a failed batch whose messages come one by one until the guilty one is found.
+    pub(crate) suspects_end: u64,
     /// When a pop looks next whether compaction has removed its delayed message.
     pub(crate) recheck_delay_us: i64,
     /// How far that look has come, if it has spans.
@@ -172,6 +176,11 @@ impl Cursor {
 impl Group {
     pub(crate) fn new(queue: QueueSlot, name: Arc<str>, is_row_unread: bool) -> Self {
         Self { queue, name, is_row_unread, ..Self::default() }
+    }
+
+    /// Whether an operator has paused it. None of its partitions is a candidate then.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.row.as_ref().is_some_and(|row| row.is_paused)
     }
 
     /// The timestamp at which it starts where it has no cursor.
@@ -268,7 +277,7 @@ impl Group {
         queue: &Queue,
         now_us: i64,
     ) -> Availability {
-        if self.is_busy(key) {
+        if self.is_busy(key) || self.is_paused() {
             return Availability::Nothing;
         }
         let (next, lease, delay) = match self.cursor_state(key) {

@@ -91,6 +91,11 @@ impl Ledger {
         self.run_end
     }
 
+    /// The lowest offset from `log_start` on that is not done.
+    pub(crate) fn first_unfinished_from(&self, log_start: u64) -> u64 {
+        self.spans().iter().find(|span| span.to > log_start).map_or(self.run_end, |span| span.from.max(log_start))
+    }
+
     pub(crate) fn memory_bytes(&self) -> usize {
         size_of_val(&self.spans[..])
     }

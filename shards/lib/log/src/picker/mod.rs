@@ -5,19 +5,21 @@
 //! so a slow consumer or a restart uses none of it up. The delivery limit counts both. The next claim counts an expired lease, for
 //! every message that it still held. A claim that would exceed the limit gives the message up instead.
 //!
-//! An expired lease does not tell which of its messages was the cause. So after one, a message gets its last delivery alone, and
-//! the others are not given up with the one that kills its consumer.
+//! Neither an expired lease nor a batch that fails as a whole tells which of its messages was the cause. So a message gets its
+//! last retry alone, and the others are not given up with the guilty one.
 //!
 //! The counts are in a cursor's [`run`] under a partition lease, and in its [`ledger`] otherwise.
 
 mod decoded;
 pub(crate) mod ledger;
 mod run;
+mod turn;
 
 pub(crate) use self::{
     decoded::DecodedSpans,
     ledger::{Ledger, Settlement, spans_of_run},
     run::{CursorUpdate, Position, Retried, apply_acks, severity},
+    turn::Turn,
 };
 
 use queen_model::{delay::Backoff, options::QueueOptions, request::AckStatus, row::Failures, spans::Span};
@@ -64,18 +66,21 @@ impl Limits {
 
     /// For a message with this many failures and expired leases together, and of the latter alone.
     pub(crate) fn verdict(self, attempts: i64, expiries: u32) -> Verdict {
-        match self.deliveries {
-            ..=0 => Verdict::Deliver,
-            limit if attempts >= limit => Verdict::GiveUp,
-            limit if attempts + 1 == limit && expiries > 0 => Verdict::Alone,
-            _ => Verdict::Deliver,
+        if self.deliveries > 0 && attempts >= self.deliveries {
+            Verdict::GiveUp
+        } else if attempts > 0 && attempts - i64::from(expiries) >= self.retries(expiries) {
+            Verdict::Alone
+        } else {
+            Verdict::Deliver
         }
     }
 
-    /// The same for the messages of a run from an offset on, with the offset up to which a claim may take them.
-    pub(crate) fn verdict_in_run(self, failures: &Failures, from: u64) -> (Verdict, u64) {
+    /// The same for the messages of a run from an offset on, with the offset up to which a claim may take them. Those below
+    /// `suspects_end` come alone, because a run counts the failures of one message only.
+    pub(crate) fn verdict_in_run(self, failures: &Failures, from: u64, suspects_end: u64) -> (Verdict, u64) {
         let at = |offset| self.verdict(failures.attempts(offset), failures.expiries.of(offset));
         match at(from) {
+            Verdict::Deliver if from < suspects_end => (Verdict::Alone, from + 1),
             Verdict::Deliver if failures.offset > from && at(failures.offset) != Verdict::Deliver => {
                 (Verdict::Deliver, failures.offset)
             }
@@ -131,8 +136,16 @@ mod tests {
     const LIMITS: Limits = Limits { retries: 2, deliveries: 4 };
 
     #[test]
-    fn a_message_comes_alone_after_an_expiry_and_is_given_up_at_the_limit() {
-        let table = [(0, 0, Deliver), (2, 2, Deliver), (3, 0, Deliver), (3, 1, Alone), (4, 0, GiveUp), (9, 9, GiveUp)];
+    fn a_message_has_its_last_retry_alone_and_is_given_up_at_the_limit() {
+        let table = [
+            (0, 0, Deliver),
+            (1, 0, Deliver),
+            (2, 2, Deliver),
+            (2, 0, Alone),
+            (3, 3, Alone),
+            (4, 0, GiveUp),
+            (9, 9, GiveUp),
+        ];
         for (attempts, expiries, verdict) in table {
             assert_eq!(LIMITS.verdict(attempts, expiries), verdict, "{attempts} with {expiries} expired");
             assert_eq!(Limits::of_share(0).verdict(attempts, expiries), Deliver);
@@ -143,8 +156,9 @@ mod tests {
     fn a_run_ends_before_a_message_that_is_not_delivered_with_others() {
         let failures = Failures { offset: 5, count: 2, expiries: Expiries::NONE.plus_run(9), ..Failures::default() };
         for (from, wanted) in [(0, (Deliver, 5)), (5, (Alone, 6)), (6, (Deliver, u64::MAX))] {
-            assert_eq!(LIMITS.verdict_in_run(&failures, from), wanted, "from {from}");
+            assert_eq!(LIMITS.verdict_in_run(&failures, from, 0), wanted, "from {from}");
         }
+        assert_eq!(LIMITS.verdict_in_run(&failures, 6, 7), (Alone, 7));
     }
 
     #[test]

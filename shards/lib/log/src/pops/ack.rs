@@ -242,6 +242,9 @@ impl<F: Feature> Core<F> {
         if update.dead.is_some_and(|offset| !is_asked_for(&offset)) && !self.confirm_options(key, partition) {
             return AckDecision::Pending;
         }
+        if update.dead.is_some() {
+            self.groups[group].cursor(partition).suspects_end = 0;
+        }
         let (row, reader) = (&self.cache[partition], Some(&*self.groups[group].name));
         // Markers and aborted records behind the last message that is done must not count as pending.
         let next = row.past_gaps_for(update.next, reader);

@@ -88,6 +88,7 @@ impl<F: Feature> Core<F> {
                 runs.push(RunPlan { tag, group, partition, before: None, version, from, to, group_since_us, run });
                 continue;
             }
+
             let passed = if options.auto_ack { row.count_messages_for(from..to, reader) } else { 0 };
             let next = if options.auto_ack { row.past_gaps_for(to, reader) } else { from };
             let failures = before.map_or(Failures::default(), |position| position.failures_at(next));
@@ -103,6 +104,10 @@ impl<F: Feature> Core<F> {
             let tag = self.plan_cursor(claim.group, claim.partition, expect, after, lease, WritePurpose::Claim);
             if run.slices.is_empty() {
                 self.commits.require_append(tag);
+            }
+            if let Some(failed) = before.filter(|before| claim.is_alone && before.failures.of(from) > 0) {
+                let cursor = self.groups[group].cursor(partition);
+                cursor.suspects_end = cursor.suspects_end.max(failed.run_end);
             }
             let group_since_us = self.measure_claim(claim.group, claim.partition, claim.end < run.redelivered_below);
             let (failures, consumed) = (Failures::default(), 0);
@@ -154,6 +159,7 @@ impl<F: Feature> Core<F> {
         let group = &self.groups[key];
         let row = &self.cache[partition];
         if group.is_busy(partition)
+            || group.is_paused()
             || group.is_shared(partition, &self.cache[row.queue])
             || group.row.as_ref().is_some_and(|row| row.conflation)
         {

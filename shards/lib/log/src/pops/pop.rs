@@ -392,8 +392,9 @@ impl<F: Feature> Core<F> {
             return CandidateCheck::Pending;
         }
         let limits = Limits::of(&queue.row.options);
+        let suspects_end = self.groups[group].cursors.get(&partition).map_or(0, |cursor| cursor.suspects_end);
         let (verdict, until) =
-            position.map_or((Verdict::Deliver, u64::MAX), |at| limits.verdict_in_run(&at.failures, from));
+            position.map_or((Verdict::Deliver, u64::MAX), |at| limits.verdict_in_run(&at.failures, from, suspects_end));
         let range = ReadRange { from, until, ..self.read_range(group, partition, budget) };
         let Some(Taken { slices, bytes, obstacle }) = self.slices(key, partition, &range) else {
             return CandidateCheck::Pending;

@@ -108,6 +108,7 @@ impl Shares {
             core.join_and_wait(key, cursor, letters.letters)
         } else {
             let run_end = core.ledger(cursor.0, cursor.1).run_end();
+            core.pass_turn(cursor, leased[0].start..leased[leased.len() - 1].end);
             let gain = Gain::Claim(cursor, Claimed { turn, records: Ok(acquired), bytes }, run_end);
             self.join_for(core, key, cursor, gain, letters.letters)
         };

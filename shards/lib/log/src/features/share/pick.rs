@@ -1,5 +1,5 @@
-//! Picks a member's records in one partition, from its segments as they are stored: the due ones first, then new ones up to
-//! the bound. Of Kafka's batches it only reads the headers.
+//! Picks a member's records in one partition, from its segments as they are stored: the retries whose turn it is, then
+//! new ones up to the bound. Of Kafka's batches it only reads the headers.
 
 use std::{ops::Range, sync::Arc};
 
@@ -125,10 +125,13 @@ pub(super) fn pick_stored(
     let (row, queue) = (&core.cache[partition], core.cache.queue_of(partition));
     let new = ledger.run_end()..row.readable_end();
     let is_visible = core.groups[group].visible_us(new.start, row, queue) <= now_us;
-    if new.start > new.end && !core.confirm_partition(key, partition) {
+    if core.groups[group].is_paused() || new.start > new.end && !core.confirm_partition(key, partition) {
         return picked;
     }
-    for span in ledger.due(now_us) {
+    let Some(retries) = core.retries_in_turn(key, cursor, &ledger, is_visible && !new.is_empty()) else {
+        return picked;
+    };
+    for span in retries {
         let goes_on = match limits.verdict(span.attempts(), span.expiries) {
             Verdict::GiveUp => pick_used_up(core, key, cursor, &span, &mut picked),
             // If this fetch has other records, the next one begins with it.

@@ -170,7 +170,7 @@ fn held_spans(
     acks: impl Iterator<Item = (Range<u64>, ShareAck)>,
 ) -> Result<Vec<(Span, ShareAck)>, Hindrance> {
     let (spans, log_start, now_us) = (ledger.spans(), core.cache[cursor.1].log_start, core.now_us());
-    let start = spans.iter().find(|span| span.to > log_start).map_or(ledger.run_end(), |it| it.from.max(log_start));
+    let start = ledger.first_unfinished_from(log_start);
     let is_own = |span: &&Span| span.hold.live_lease(now_us).is_some_and(|lease| lease.id == request.lease);
     let (mut own, mut held) = (spans.iter().filter(is_own).peekable(), Vec::new());
     for (Range { start: mut from, end }, ack) in acks {

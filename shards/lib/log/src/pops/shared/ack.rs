@@ -129,7 +129,8 @@ impl<F: Feature> Core<F> {
         self.cache.expire(cursor.partition, self.mono_us);
         let (ledger, now_us) = (self.ledger(cursor.group, cursor.partition), self.now_us());
         let (acks, group) = (&ack.request.acks, &mut ack.groups[index]);
-        let expired_by_us = if ack.retries.is_late() { i64::MIN } else { now_us };
+        // An expired lease still has the messages that nobody else has claimed.
+        let expired_by_us = if matches!(origin, AckOrigin::Request) { i64::MIN } else { now_us };
         let own = ledger.spans().iter().filter(|span| may_settle(span, group.lease, origin, expired_by_us));
         let own: Vec<_> = own.copied().collect();
         let targets = self.search_spans(key, (acks, group), cursor, &own, &ledger)?;

@@ -1,4 +1,4 @@
-//! Picks the messages of a pop from a shared cursor: the due ones first, then new ones up to the bound.
+//! Picks the messages of a pop from a shared cursor: the retries whose turn it is, then new ones up to the bound.
 
 use std::{ops::Range, sync::Arc};
 
@@ -61,6 +61,9 @@ impl<F: Feature> Core<F> {
         cursor @ (group, partition): CursorKey,
         range: ReadRange,
     ) -> Option<(Taken, Picks)> {
+        if self.groups[group].is_paused() {
+            return Some(Default::default());
+        }
         self.cache.expire(partition, self.mono_us);
         let (ledger, now_us) = (self.ledger(group, partition), self.now_us());
         if ledger.run_end() > self.cache[partition].readable_end() && !self.confirm_partition(key, partition) {
@@ -69,18 +72,19 @@ impl<F: Feature> Core<F> {
         let picks = Picks { run_end: ledger.run_end(), ledger_bytes: ledger.memory_bytes(), ..Picks::default() };
         let (stamped_until_us, left) = (range.stamped_until_us, ReadRange { stamped_until_us: i64::MAX, ..range });
         let mut picker = Picker { key, cursor, left, taken: Taken::default(), picks };
-        for span in ledger.due(now_us) {
+        let (row, queue) = (&self.cache[partition], self.cache.queue_of(partition));
+        let (new, takes_new) = (ledger.run_end()..row.readable_end(), self.groups[group].leases_messages(queue));
+        let is_visible = self.groups[group].visible_us(new.start, row, queue) <= now_us;
+        for span in self.retries_in_turn(key, cursor, &ledger, takes_new && is_visible && !new.is_empty())? {
             if picker.left.messages == 0 {
                 break;
             }
             self.pick_from(&mut picker, span)?;
             picker.picks.retried.push(span);
         }
-        let (row, queue) = (&self.cache[partition], self.cache.queue_of(partition));
-        let new = ledger.run_end()..row.readable_end();
-        let room = if self.groups[group].leases_messages(queue) { ledger.room() } else { 0 };
+        let room = if takes_new { ledger.room() } else { 0 };
         picker.left = ReadRange { messages: picker.left.messages.min(room), stamped_until_us, ..picker.left };
-        if picker.left.messages > 0 && self.groups[group].visible_us(new.start, row, queue) <= now_us {
+        if picker.left.messages > 0 && is_visible {
             self.pick_from(&mut picker, Span::new(new))?;
         } else if room == 0 && !new.is_empty() && !picker.has_progress() {
             picker.picks.empty = self.removed_from(key, cursor, &ledger)?;
@@ -226,6 +230,9 @@ impl<F: Feature> Core<F> {
         lease: Option<Lease>,
     ) -> (usize, i64) {
         let (now_us, end) = (self.now_us(), self.cache[partition].readable_end());
+        if let (Some(first), Some(last)) = (slices.first(), slices.last()) {
+            self.pass_turn(cursor, first.from..last.to);
+        }
         let (tag, version, write) = self.join_write(cursor, Joiner::Other(key), Vec::new());
         slices.iter().for_each(|slice| write.ledger.claim(slice.from..slice.to, lease));
         picks.empty.iter().for_each(|offsets| write.ledger.pass(offsets.clone()));

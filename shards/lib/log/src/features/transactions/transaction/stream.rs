@@ -208,7 +208,7 @@ fn claim_idle(
     let group = core.resolve_group(key, queue, &claim.group)?;
     let name = Some(Arc::clone(&core.cache[partition].name));
     // A claim that waited for writes would never find many busy partitions at rest together.
-    if core.groups[group].is_busy(partition) || core.cache[partition].inflight.any() {
+    if core.groups[group].is_busy(partition) || core.groups[group].is_paused() || core.cache[partition].inflight.any() {
         return Some((ClaimStatus::Busy, name));
     }
     let cursor = core.cursor_of(key, tenant, &claim.group, id).transpose()?.ok();
