@@ -10,7 +10,11 @@ pub fn spans(data: &[u8]) {
     let read = Spans::from_stored(Some(data));
     let spans: Vec<_> = read.iter().collect();
     assert!(spans.iter().flat_map(|span| [span.from, span.to]).is_sorted());
-    let counts = read.counts(0, 1);
-    assert_eq!(counts.leased + counts.delayed + counts.due, read.unfinished().unwrap_or(0));
-    assert!(Spans::from_stored(Spans::new(&spans).stored()).iter().eq(spans));
+    let (counts, shelved) = (read.counts(0, 1), read.shelf().map_or(0, |shelf| shelf.messages));
+    let has_no_list = read.changes() == read.stored();
+    assert!(has_no_list || counts.leased + counts.delayed + counts.due + shelved == read.unfinished().unwrap_or(0));
+    for kept in [&spans[..], &spans[spans.len().min(1)..]] {
+        let again = Spans::from_stored(read.followed_by(kept, read.shelf()).stored());
+        assert!(again.iter().eq(kept.iter().copied()) && again.shelf() == read.shelf());
+    }
 }

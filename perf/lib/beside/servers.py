@@ -10,6 +10,7 @@ import hmac
 import json
 import pathlib
 import re
+import shlex
 import sqlite3
 import ssl
 import subprocess
@@ -65,6 +66,7 @@ class Needs:
     # A second broker, on the load's core.
     has_peer: bool = False
     settings: Mapping[str, str] = dataclasses.field(default_factory=dict)
+    memory_mib: int | None = None
 
 
 class Server:
@@ -124,6 +126,10 @@ class Queen(Server):
     def __init__(self, program: pathlib.Path, postgres: Postgres | None, cpu: int | str, running: contextlib.ExitStack, needs: Needs):
         super().__init__(running)
         self.program, self.postgres, self.cpu, self.has_tls = program, postgres, cpu, needs.has_tls
+        if needs.memory_mib:
+            self.program = self.scratch / "queen"
+            self.program.write_text(f'#!/bin/sh\nexec prlimit --data={needs.memory_mib << 20} {shlex.quote(str(program))} "$@"\n')
+            self.program.chmod(0o755)
         self.kafka_port, self.port = free_port(), free_port()
         self.target = ("--target", f"http://{HOST}:{self.port}")
         self.settings = {

@@ -8,6 +8,7 @@ from kafka_node import Node, new_name
 
 # The most unfinished messages of a group in a partition.
 BOUND = 2000
+WITHOUT_JOB_CONTROL = {"QUEEN_STORE_FEATURES": "bodiesApart,journal,shared-leases"}
 
 
 class Parallel(Jobs):

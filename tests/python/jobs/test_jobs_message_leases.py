@@ -14,7 +14,7 @@ from kafka_node import new_name
 from kafka_transactions import Brokers, Producer
 from kafka_wire import ok
 from limited_memory import at_once
-from message_leases import BOUND, Parallel
+from message_leases import BOUND, WITHOUT_JOB_CONTROL, Parallel
 from rembus_link import PUBLICATION, Link
 from store_features import OFF
 from stream_queries import Query
@@ -186,16 +186,15 @@ def test_a_seek_ends_leases_and_delays_and_forgets_acks(parallel):
 
 
 @pytest.mark.parametrize("way", ["ack", "purge", "retention", "seek", "commit", pytest.param("compaction", marks=pytest.mark.full)])
-def test_a_full_partition_delivers_only_retries_until_there_is_room(lease_node, way):
+def test_a_partition_that_is_full_of_leases_delivers_nothing_until_there_is_room(lease_node, way):
     jobs, wire = Parallel(lease_node.url, new_name()), lease_node.connect()
     ok(wire.create(jobs.queue, 1, HELD if way == "compaction" else {}))
     jobs.create(kafkaPayload="plain")
     wire.append(batch(*[Record(b"0", b"key")] * BOUND), topic=jobs.queue)
     wire.append(batch(Record(b"1", b"key")), topic=jobs.queue)
     held = jobs.pop(batch=BOUND + 1)
-    jobs.delay(*held[2:20:2])
-    jobs.ack(held[1], "retry")
-    assert len(held) == BOUND and names(jobs.pop(batch=9) + jobs.pop()) == [0]
+    answer = jobs.send("GET", f"pop/queue/{jobs.queue}?consumerGroup={GROUP}")
+    assert len(held) == BOUND and answer.status == 204 and "x-queen-full" in answer.headers
     {
         "ack": lambda: jobs.ack(held[-1]),
         "purge": lambda: jobs.remove_below(BOUND),
@@ -320,7 +319,7 @@ async def test_a_rembus_subscriber_keeps_partition_leases(lease_node, parallel):
 
 
 def test_commands_and_metrics_show_leased_delayed_and_due_messages_and_a_full_partition(start_node, store):
-    jobs = Parallel(start_node("http", **store).url).create()
+    jobs = Parallel(start_node("http", **store, **WITHOUT_JOB_CONTROL).url).create()
     jobs.push_many(BOUND)
     held, cli = jobs.pop(batch=BOUND), Cli(jobs.url)
     jobs.delay(*held[:2])

@@ -18,7 +18,7 @@ from job_site import GROUP, HOUR_MS, QUEUE, ack_of, names, start
 from kafka_facade import peak_memory_mib
 from kafka_node import new_name
 from limited_memory import at_once, limited_program
-from message_leases import BOUND, Parallel
+from message_leases import BOUND, WITHOUT_JOB_CONTROL, Parallel
 from own_client import patient, running
 
 
@@ -224,7 +224,7 @@ def test_no_job_vanishes_or_returns_after_its_ack_while_the_broker_is_killed(job
 
 @pytest.mark.full
 def test_a_thousand_full_partitions_fit_into_256_mib(job_store, tmp_path, record_property):
-    node = job_store.start(program=limited_program(tmp_path, 256))
+    node = job_store.start(program=limited_program(tmp_path, 256), **WITHOUT_JOB_CONTROL)
     # Delays of different lengths cannot be stored as one range.
     jobs = Parallel(node.url).create(backoffMs=24 * HOUR_MS, backoffJitterPercent=50)
 

@@ -34,7 +34,7 @@ use crate::{
     ops::{Deadlines, Jobs, StoreClock, Waitlists},
     peers::{DeferredEnds, RecentStarts, Refresh},
     picker::DecodedSpans,
-    pops::{Herd, LateAcks, Leases, Listings, MovingCursors, Renewals},
+    pops::{Herd, LateAcks, Leases, Listings, MovingCursors, Renewals, Shelving},
     reads::{AnswerRoom, ReadAhead},
     reports::Reports,
     rows::{Cache, Doomed, Losses, RowMemory, Table},
@@ -47,8 +47,8 @@ pub(crate) struct Core<F: Feature> {
     pub(crate) config: LogConfig,
     pub(crate) requires_encryption: bool,
     pub(crate) has_job_options: bool,
-    /// Whether the store has that feature.
-    pub(crate) has_job_control: bool,
+    /// Only if the store has the feature `job-control`.
+    pub(crate) shelving: Option<Shelving>,
     pub(crate) mono_us: u64,
     pub(crate) clock: StoreClock,
     random: u64,
@@ -100,7 +100,7 @@ impl<F: Feature> Core<F> {
             config,
             requires_encryption: false,
             has_job_options: false,
-            has_job_control: false,
+            shelving: None,
             mono_us: 0,
             clock: StoreClock::default(),
             random: config.seed | 1,

@@ -57,7 +57,7 @@ pub struct Unfinished {
     pub delayed: u64,
     /// Ready to be delivered again.
     pub due: u64,
-    /// The number of cursors that have [`UNFINISHED_MAX`] of them, and so deliver only retries.
+    /// The number of cursors that have [`UNFINISHED_MAX`] of them in their spans, and so deliver only retries.
     pub full_cursors: u64,
 }
 
@@ -71,7 +71,7 @@ impl Unfinished {
         Self { due: messages, ..Self::NONE }
     }
 
-    /// Those of one cursor.
+    /// Those in the spans of one cursor.
     #[must_use]
     pub fn of(spans: &Spans, log_start: u64, now_us: i64) -> Self {
         let SpanCounts { leased, delayed, due } = spans.counts(log_start, now_us);

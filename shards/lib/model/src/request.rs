@@ -338,6 +338,8 @@ pub struct Popped {
     pub skipped: u64,
     /// A partition and the offset in it at which the group stands before a damaged segment, if the pop has found nothing.
     pub damage: Option<Box<(PartitionId, u64)>>,
+    /// Whether a partition has as many unfinished messages as it may, if the pop has found nothing.
+    pub is_full: bool,
     /// How many other pops its [share](crate::homes::Share) had when it was answered, from all brokers.
     pub share_pops: u32,
 }

@@ -35,7 +35,10 @@ use crate::{
     row::{CursorRow, DeadLetter, Failures, GroupRow, IndexRow, PartitionRow, QueueRow, SegmentRow},
     segment::Segment,
     sharing::{CatchUp, CaughtUp, Moved},
-    spans::Spans,
+    spans::{
+        Spans,
+        shelf::{ShelfPage, ShelfRead, ShelfWrite},
+    },
     stored::StoredBody,
     timer::{TimerLoad, TimersFound},
     trace::NewTrace,
@@ -132,6 +135,8 @@ pub enum Load {
         /// The group.
         group: Arc<str>,
     },
+    /// Messages on a cursor's shelf: [`Loaded::Shelf`].
+    Shelf(Arc<ShelfRead>),
     /// The segments that hold the offsets from `from` on, in order: up to `max_bytes` of stored data, but at least one
     /// if there is one, and at most `limit`: [`Loaded::Segments`]. The store
     /// [decompresses](crate::stored::Packer::decompress_load) them.
@@ -273,6 +278,8 @@ pub enum Loaded {
     Cursors(Vec<(u64, CursorRow)>),
     /// A cursor.
     Cursor(Option<CursorRow>),
+    /// Messages on a shelf.
+    Shelf(ShelfPage),
     /// Segments.
     Segments(Vec<SegmentRow>),
     /// Indexes, newest first.
@@ -373,6 +380,8 @@ pub struct Batch {
     pub cursors: Vec<CursorWrite>,
     /// Dead letters, each with the index in `cursors` of the write that it belongs to.
     pub dead: Vec<(usize, DeadLetter)>,
+    /// The same for changes of shelves.
+    pub shelves: Vec<(usize, ShelfWrite)>,
     /// Whether the store may report it before the disk has it, since all of it belongs to queues with
     /// [write caching](QueueOptions::write_caching). The store may lose the newest of such batches in a
     /// [restart](crate::kafka::epochs::Restart), but none from before a write that it has made durable.
@@ -383,6 +392,14 @@ pub struct Batch {
     /// The store's time after which it skips the whole batch. A [home](crate::homes) that has hung must not claim messages for pops
     /// that have gone elsewhere.
     pub until_us: Option<i64>,
+}
+
+impl Batch {
+    /// How many rows of shelves it writes or deletes.
+    #[must_use]
+    pub fn shelf_rows(&self) -> usize {
+        self.shelves.iter().map(|(_, write)| write.put.len() + write.taken.len()).sum()
+    }
 }
 
 /// A segment to append. The store skips it if the partition is gone, if the newest segment does not end at `base`, or
@@ -446,7 +463,7 @@ pub struct CursorWrite {
     pub failures: Failures,
     /// As in [`CursorRow`].
     pub consumed: u64,
-    /// As in [`CursorRow`].
+    /// As in [`CursorRow`], or [only their changes](Spans::changes).
     pub spans: Spans,
 }
 
@@ -475,7 +492,7 @@ pub struct Committed {
     pub stamps: Vec<Option<i64>>,
     /// The appends that lie elsewhere than planned.
     pub moved: Vec<Moved>,
-    /// Whether each cursor was written. A dead letter is written if its cursor is.
+    /// Whether each cursor was written. A dead letter or a shelf is written if its cursor is.
     pub cursors: Vec<bool>,
 }
 
@@ -763,7 +780,7 @@ impl Work {
             appends.iter().map(|append| append.data.len()).chain(spans).sum::<usize>()
         };
         let bytes = match self {
-            Self::Commit(batch) => bytes_of(&batch.appends, &batch.cursors),
+            Self::Commit(batch) => bytes_of(&batch.appends, &batch.cursors) + batch.shelf_rows() * ROW_BYTES / 8,
             Self::Bundles(bundles) => bundles.iter().map(|bundle| bytes_of(&bundle.appends, &bundle.cursors)).sum(),
             _ => 0,
         };

@@ -1,5 +1,6 @@
 //! A survey of a few queues, which keeps their rows among the [`Leaders`] current between two surveys of all.
 
+use queen_model::spans::UNFINISHED_MAX;
 use std::time::{Duration, Instant};
 
 use queen_contracts::{
@@ -109,7 +110,9 @@ impl Recount {
 
 fn estimate_work(page: &[GroupFindings]) -> Duration {
     let of_row = |row: &GroupFindings| {
-        let messages = row.backlog.dead + row.backlog.unfinished.messages();
+        // Those that wait on a shelf are not read.
+        let unfinished = row.backlog.unfinished;
+        let messages = row.backlog.dead + unfinished.leased + unfinished.due + unfinished.delayed.min(UNFINISHED_MAX);
         ROW_WORK + MESSAGE_WORK * u32::try_from(messages).unwrap_or(u32::MAX)
     };
     PAGE_WORK + page.iter().map(of_row).sum::<Duration>()

@@ -171,6 +171,12 @@ on_both! {
         };
     }
     without_bodies {
+        shelves::{
+            a_shelf_changes_with_its_cursor_and_is_read_by_time_or_by_offset,
+            shelved_messages_are_pending_and_only_due_ones_have_an_age,
+            rows_are_pruned_once_their_cursor_has_passed_them_or_has_lost_its_shelf,
+            changes_of_spans_are_read_with_the_list_that_they_leave_in_place,
+        };
         spans::{
             every_kind_of_commit_writes_spans_with_all_their_dead_letters,
             a_lease_is_found_in_spans_which_lists_omit_if_they_are_large,

@@ -145,6 +145,7 @@ fn outcomes_of_batches_are_right_when_connections_are_cut() {
                             may_be_cached: false,
                             is_direct: false,
                             until_us: None,
+                            shelves: Vec::new(),
                             appends: vec![large],
                             cursors: vec![write],
                             dead: Vec::new(),
@@ -235,6 +236,7 @@ fn two_brokers_on_one_partition_never_both_write_and_never_deadlock() {
                     may_be_cached: false,
                     is_direct: false,
                     until_us: None,
+                    shelves: Vec::new(),
                     appends: turned.iter().map(|partition| append(partition, round, round + 1)).collect(),
                     cursors: turned
                         .iter()

@@ -7,6 +7,7 @@ use queen_model::{
     id::Uuid,
     request::{Conflation, FacadeRule, Leasing, PopRequest, Popped, Request, Scope, Start},
     row::QUEUE_MODE,
+    spans::UNFINISHED_MAX,
     stream::StreamQuery,
 };
 use queen_wire::{
@@ -177,6 +178,10 @@ impl PopPlan {
         let mut header_lines = skipped_header(popped.skipped);
         if let Some((partition, offset)) = popped.damage.as_deref().filter(|_| popped.runs.is_empty()) {
             header_lines += &format!("\r\nx-queen-damaged: partitionId={partition}; offset={offset}");
+        }
+        if popped.is_full && popped.runs.is_empty() {
+            header_lines +=
+                &format!("\r\nx-queen-full: a partition has {UNFINISHED_MAX} unfinished messages; acks make room");
         }
         if popped.conflation == Conflation::Conflict {
             let asked = if self.conflates { "true" } else { "false" };

@@ -10,6 +10,7 @@ use crate::{
         transactions::{bundles::Member, transaction::Stage},
     },
     ops::{AckState, Op, PartState},
+    pops::Joiner,
     writes::{CursorPlan, WritePurpose, commits::Writes},
 };
 
@@ -161,7 +162,8 @@ fn check_writes_of(key: OpKey, op: &Op<FeatureOp>, writes: &Writes<'_>, members:
         Kind::Ack(ack) => {
             let is_own = |plan: &&&CursorPlan| matches!(plan.purpose, WritePurpose::Ack { op, .. } if op == key);
             let committing = ack.groups.iter().filter(|group| group.state == AckState::Committing).count();
-            let joiners = writes.cursors.iter().flat_map(|plan| plan.joiners()).filter(|joiner| joiner.op() == key);
+            let joiners = writes.cursors.iter().flat_map(|plan| plan.joiners());
+            let joiners = joiners.filter(|joiner| matches!(joiner, Joiner::Acks { op, .. } if *op == key));
             (committing, writes.cursors.iter().filter(is_own).count() + joiners.count())
         }
         Kind::Feature(FeatureOp::Transaction(tx)) => {

@@ -3,6 +3,7 @@
 use queen_model::timer::TimerMode;
 
 use super::Log;
+use crate::pops::Shelving;
 
 impl<T: Copy> Log<T> {
     /// Sets the size in bytes from which the store writes a batch's bodies while it commits the batch before, and lets
@@ -54,7 +55,14 @@ impl<T: Copy> Log<T> {
 
     /// Tells the log that the store has the feature `job-control`.
     pub fn enable_job_control(&mut self) {
-        self.core.has_job_control = true;
+        if self.core.shelving.is_none() {
+            self.core.enable_shelves(Shelving::default());
+        }
+    }
+
+    /// The same, and lets a write shelve any retries that are this many, for tests.
+    pub fn shelve_eagerly(&mut self, messages_min: u64) {
+        self.core.enable_shelves(Shelving { messages_min, far_us: 0 });
     }
 
     /// Sets the interval at which retention runs over all queues of the store.

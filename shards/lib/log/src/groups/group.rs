@@ -92,6 +92,8 @@ pub(crate) struct Cursor {
     pub(crate) delivered_until: u64,
     /// Whether retries or new messages come next, if leases are per message.
     pub(crate) turn: Turn,
+    /// The job that has last begun to read its shelf.
+    pub(crate) shelf_read_by: JobId,
     /// With a partition lease, the end of a failed batch whose messages come one by one until the guilty one is found.
     pub(crate) suspects_end: u64,
     /// When a pop looks next whether compaction has removed its delayed message.

@@ -73,6 +73,7 @@ impl<F: Feature> Core<F> {
             (Load::Cursor { partition, group }, Loaded::Cursor(found)) => {
                 self.cursor_read(*partition, group, found.as_ref());
             }
+            (Load::Shelf(read), Loaded::Shelf(page)) => absent = self.shelf_read(read, page),
             (&Load::Segments { partition, from, .. }, Loaded::Segments(rows)) => {
                 absent = !self.take_segments(load, partition, from, rows, waiters.is_empty());
             }

@@ -10,7 +10,7 @@ use crate::{
     writes::CursorPlan,
 };
 
-/// A cursor's writes begin a millisecond apart for this many bytes of its spans, because a database logs them whole.
+/// A cursor's writes begin a millisecond apart for this many bytes of spans that they store, because a database logs them whole.
 const BYTES_PER_MS: usize = 4096;
 
 impl<F: Feature> Core<F> {
@@ -73,7 +73,7 @@ impl<F: Feature> Core<F> {
 
     /// Says when the write after a stored one may begin, and whether a transaction has it.
     fn spans_won(&mut self, (group, partition): CursorKey, transaction: Option<OpKey>) {
-        let spacing_us = (self.groups[group].spans.get(partition).bytes() / BYTES_PER_MS) as u64 * 1000;
+        let spacing_us = (self.groups[group].spans.get(partition).written().bytes() / BYTES_PER_MS) as u64 * 1000;
         self.turns.pass(
             (partition, Some(group)),
             self.jobs.current_started_us() + spacing_us,

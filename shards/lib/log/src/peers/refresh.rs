@@ -70,10 +70,9 @@ impl Refresh {
         self.requested = refresh_intervals_us.is_some();
     }
 
-    /// The same if none has started for a while. A broker whose pops always find messages would not hear of a pause otherwise,
-    /// unless the mesh tells it.
-    pub(crate) fn request_if_old(&mut self, refresh_intervals_us: Option<(u64, u64)>, mono_us: u64) {
-        self.requested |= refresh_intervals_us.is_some() && mono_us >= self.started_us + AGE_MAX_US;
+    /// Whether none has started for a while. A broker whose pops always find messages needs one all the same, to hear of a pause.
+    pub(crate) fn is_old(&self, mono_us: u64) -> bool {
+        mono_us >= self.started_us + AGE_MAX_US
     }
 
     /// Moves the horizon back, because the store's clock was set back by at most this much.

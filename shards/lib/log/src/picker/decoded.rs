@@ -25,13 +25,7 @@ impl DecodedSpans {
         spans
     }
 
-    pub(super) fn encode(&self, spans: &Arc<Vec<Span>>) -> Spans {
-        let stored = Spans::new(spans);
-        self.keep(&stored, spans);
-        stored
-    }
-
-    fn keep(&self, stored: &Spans, spans: &Arc<Vec<Span>>) {
+    pub(super) fn keep(&self, stored: &Spans, spans: &Arc<Vec<Span>>) {
         if stored.bytes() >= KEPT_BYTES_MIN {
             let mut entries = self.0.borrow_mut();
             entries.truncate(ENTRIES_MAX - 1);

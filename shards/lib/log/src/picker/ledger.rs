@@ -1,4 +1,5 @@
-//! The rules for a cursor's unfinished messages: claim, settle, extend and trim. They know offsets and times, and no messages.
+//! The rules for a cursor's unfinished messages: claim, settle, extend, trim, shelve and recall. They
+//! know offsets and times, and no messages.
 
 use std::{ops::Range, sync::Arc};
 
@@ -6,7 +7,10 @@ use queen_coop as coop;
 use queen_model::{
     id::LeaseId,
     row::{Failures, Lease},
-    spans::{Hold, Span, Spans, UNFINISHED_MAX},
+    spans::{
+        Hold, Span, Spans, UNFINISHED_MAX,
+        shelf::{Shelf, ShelfPage, ShelfRead, ShelfWrite, Shelved},
+    },
 };
 
 use super::{DecodedSpans, Position};
@@ -18,6 +22,9 @@ pub(crate) struct Ledger {
     /// The first offset that was never delivered.
     run_end: u64,
     consumed: u64,
+    shelf: Option<Shelf>,
+    /// What its write does to the rows of the shelf.
+    shelved: Option<Arc<ShelfWrite>>,
 }
 
 /// What becomes of unfinished messages.
@@ -58,8 +65,9 @@ pub(crate) fn spans_of_run(&Position { next, run_end, lease, failures, .. }: &Po
 
 impl Ledger {
     pub(crate) fn of(position: &Position, spans: &Spans, decoded: &DecodedSpans) -> Self {
+        let (shelf, run_end) = (spans.shelf(), position.run_end.max(position.next));
         let spans = if spans.is_none() { Arc::new(spans_of_run(position)) } else { decoded.decode(spans) };
-        Self { spans, run_end: position.run_end.max(position.next), consumed: position.consumed }
+        Self { spans, run_end, consumed: position.consumed, shelf, shelved: None }
     }
 
     /// That of a cursor that does not exist yet.
@@ -70,7 +78,7 @@ impl Ledger {
     /// The rest of the row that has its [spans](Self::spans).
     pub(crate) fn position(&self, version: i64) -> Position {
         let Self { run_end, consumed, .. } = *self;
-        let next = self.spans.first().map_or(run_end, |span| span.from);
+        let next = self.first_unfinished_from(0);
         Position { version, next, run_end, lease: None, failures: Failures::default(), consumed }
     }
 
@@ -79,8 +87,15 @@ impl Ledger {
         &self.spans
     }
 
-    pub(crate) fn encode(&self, decoded: &DecodedSpans) -> Spans {
-        decoded.encode(&self.spans)
+    /// Its spans, for the write that replaces `stored`.
+    pub(crate) fn encode(&self, stored: &Spans, decoded: &DecodedSpans) -> Spans {
+        let spans = stored.followed_by(&self.spans, self.shelf);
+        decoded.keep(&spans, &self.spans);
+        spans
+    }
+
+    pub(crate) fn shelf(&self) -> Option<Shelf> {
+        self.shelf
     }
 
     pub(crate) fn span_at(&self, offset: u64) -> Option<&Span> {
@@ -93,7 +108,8 @@ impl Ledger {
 
     /// The lowest offset from `log_start` on that is not done.
     pub(crate) fn first_unfinished_from(&self, log_start: u64) -> u64 {
-        self.spans().iter().find(|span| span.to > log_start).map_or(self.run_end, |span| span.from.max(log_start))
+        let first = self.spans.iter().find(|span| span.to > log_start).map_or(self.run_end, |span| span.from);
+        self.shelf.map_or(first, |shelf| shelf.first.min(first)).max(log_start)
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
@@ -112,7 +128,9 @@ impl Ledger {
 
     /// The lowest offset that a claim could take if the partition had it.
     pub(crate) fn first_claimable(&self, now_us: i64) -> Option<u64> {
-        self.due(now_us).next().map(|span| span.from).or_else(|| (self.room() > 0).then_some(self.run_end))
+        let shelved = self.shelf.filter(|shelf| shelf.due_us <= now_us).map(|shelf| shelf.first);
+        let others = || (self.room() > 0).then_some(shelved.unwrap_or(self.run_end));
+        self.due(now_us).next().map(|span| span.from).or_else(others)
     }
 
     /// A lease that has messages and has not expired.
@@ -190,6 +208,72 @@ impl Ledger {
             let has_room = self.room() > 0;
             self.update(0..log_start, |span| (has_room && span.hold.live_lease(now_us).is_some()).then_some(span));
         }
+    }
+
+    /// Moves the retries that are due after a time to the shelf, if they are enough. `version` is that of the write.
+    pub(crate) fn shelve(&mut self, after_us: i64, messages_min: u64, now_us: i64, version: i64) {
+        self.trim(self.shelf.map_or(0, |shelf| shelf.removed_end), now_us);
+        let is_meant = |span: &Span| span.hold.lease_id().is_none() && span.hold.due_us() > after_us;
+        if self.spans().iter().filter(|span| is_meant(span)).map(|span| span.to - span.from).sum::<u64>() < messages_min
+        {
+            return;
+        }
+        let empty =
+            Shelf { id: version, revision: version, messages: 0, first: u64::MAX, removed_end: 0, due_us: i64::MAX };
+        let (mut shelf, mut put) = (self.shelf.unwrap_or(empty), Vec::new());
+        for Span { from, to, failures, expiries, hold } in
+            Arc::make_mut(&mut self.spans).extract_if(.., |span| is_meant(span))
+        {
+            // Those that are due go behind the others that are.
+            let due_us = hold.due_us().max(now_us);
+            put.extend((from..to).map(|offset| Shelved { offset, due_us, failures, expiries }));
+            (shelf.first, shelf.due_us) = (shelf.first.min(from), shelf.due_us.min(due_us));
+        }
+        self.shelf = Some(Shelf { revision: version, messages: shelf.messages + put.len() as u64, ..shelf });
+        self.shelved = Some(Arc::new(ShelfWrite { shelf: shelf.id, put, taken: Vec::new() }));
+    }
+
+    /// Moves a page of the shelf into the spans, as far as there is room, or all of it for acks. `version` is that of the write.
+    pub(crate) fn recall(&mut self, read: &ShelfRead, page: &ShelfPage, version: i64) {
+        let shelf = self.shelf.filter(|shelf| *shelf == read.shelf).expect("the page is from it");
+        let removed_end = if page.removed > 0 { read.from } else { shelf.removed_end };
+        let mut messages = page.messages.clone();
+        // Another broker may have shelved more since the cursor was read. This write then fails.
+        messages.retain(|message| message.offset < self.run_end && self.span_at(message.offset).is_none());
+        messages.sort_unstable_by_key(|message| (message.due_us, message.offset));
+        let left = messages.split_off(messages.len().min(if read.offsets.is_empty() {
+            self.room() as usize
+        } else {
+            usize::MAX
+        }));
+        let rest = left.iter().map(|message| (message.offset, message.due_us)).chain(page.rest);
+        let rest = rest.reduce(|one, other| (one.0.min(other.0), one.1.min(other.1)));
+        let messages_left = shelf.messages.saturating_sub(page.removed + messages.len() as u64).max(1);
+        self.shelf = rest.map(|(first, due_us)| Shelf {
+            revision: version,
+            messages: messages_left,
+            first,
+            removed_end,
+            due_us,
+            ..shelf
+        });
+        let spans = Arc::make_mut(&mut self.spans);
+        spans.extend(messages.iter().map(|&Shelved { offset, due_us, failures, expiries }| Span {
+            from: offset,
+            to: offset + 1,
+            failures,
+            expiries,
+            hold: Hold::Delayed(due_us),
+        }));
+        spans.sort_by_key(|span| span.from);
+        self.update(0..u64::MAX, Some);
+        let taken = messages.iter().map(|message| message.offset).collect();
+        self.shelved = Some(Arc::new(ShelfWrite { shelf: shelf.id, put: Vec::new(), taken }));
+    }
+
+    /// What its write does to the rows of the shelf, if it changes that.
+    pub(crate) fn shelf_write(&self) -> Option<&ShelfWrite> {
+        self.shelved.as_deref()
     }
 
     fn update_leased(&mut self, offsets: Range<u64>, id: LeaseId, change: impl Fn(Span, Lease) -> Span) {

@@ -14,6 +14,8 @@ pub(crate) struct Turn {
     favours_new: bool,
     /// The offsets that the present round of retries has yet to visit.
     round: Range<u64>,
+    /// Whether the next round has got its messages from the shelf.
+    has_recalled: bool,
 }
 
 impl Turn {
@@ -22,7 +24,23 @@ impl Turn {
         self.favours_new && has_new && ledger.room() > 0
     }
 
-    pub(crate) fn is_in_round(&self, ledger: &Ledger, now_us: i64) -> bool {
+    /// Whether a full row has to shelve its retries, so that the next claim can have new messages.
+    pub(crate) fn wants_room(&self, ledger: &Ledger, now_us: i64) -> bool {
+        (self.favours_new || ledger.due(now_us).next().is_none())
+            && ledger.spans().iter().any(|span| span.hold.lease_id().is_none())
+    }
+
+    /// Whether messages may come back from the shelf. Each round begins with that.
+    pub(crate) fn may_recall(&self, ledger: &Ledger, now_us: i64) -> bool {
+        !self.has_recalled && !self.is_in_round(ledger, now_us) || ledger.due(now_us).next().is_none()
+    }
+
+    /// Notes that they have.
+    pub(crate) fn recalled(&mut self) {
+        self.has_recalled = true;
+    }
+
+    fn is_in_round(&self, ledger: &Ledger, now_us: i64) -> bool {
         let Range { start, end } = self.round;
         start < end && ledger.due(now_us).any(|span| span.to > start && span.from < end)
     }
@@ -45,6 +63,6 @@ impl Turn {
         let next = ledger.spans().iter().find(is_skipped).map(|span| span.from);
         let next = next.or_else(|| ledger.due(now_us).any(|span| span.to > end).then_some(end));
         let round_end = if self.is_in_round(ledger, now_us) { self.round.end } else { ledger.run_end() };
-        self.round = next.map_or(0..0, |next| next..round_end);
+        (self.round, self.has_recalled) = (next.map_or(0..0, |next| next..round_end), false);
     }
 }

@@ -37,6 +37,7 @@ pub(crate) use self::{
     shared::{
         ack::SharedAcks,
         cached::CachedSpans,
+        retries::Shelving,
         write::{Joiner, SharedWrite},
     },
 };

@@ -49,6 +49,10 @@ impl<F: Feature> Core<F> {
             Some((group, partition)) => self.stop_at_damage(&[group], Some(partition)),
             None => self.stop_at_damage(&pop.groups, None),
         };
+        pop.is_full = match one {
+            Some((group, partition)) => self.groups[group].spans.get(partition).is_full(),
+            None => pop.groups.iter().any(|&group| self.groups[group].spans.has_full()),
+        };
         if !may_park {
             return StepResult::Answer(Answer::Popped(pop.empty()));
         }

@@ -151,12 +151,14 @@ impl<F: Feature> Core<F> {
         None
     }
 
-    /// Another broker may have written the newest message, one with a higher priority, or a queue that a listing lacks. Returns
-    /// whether the pop waits to learn that.
+    /// Another broker may have written the newest message, one with a higher priority, or a queue that a listing lacks, or have
+    /// paused the group. Returns whether the pop waits to learn that.
     fn await_other_brokers(&mut self, key: OpKey, pop: &mut PopOp) -> bool {
         let wants_newest = self.conflates_any(&pop.groups) || !pop.registered.is_empty();
         let wants_first = self.has_mixed_priorities(&pop.groups) || pop.discovery.is_from_listing();
-        (wants_newest || wants_first)
+        // Without a mesh, nothing tells it of a pause.
+        let may_be_paused = self.shelving.is_some() && !self.config.tells && self.refresh.is_old(self.mono_us);
+        (wants_newest || wants_first || may_be_paused)
             && self.refresh_once(key, &mut pop.refreshed, if wants_newest { &[] } else { &pop.groups })
     }
 

@@ -45,6 +45,8 @@ pub(crate) struct PopOp {
     pub(crate) skipped: u64,
     /// Where its group stood before a damaged segment when it last found nothing.
     pub(crate) damage: Option<(queen_model::id::PartitionId, u64)>,
+    /// Whether a partition was full then.
+    pub(crate) is_full: bool,
 }
 
 /// The stages of a pop.
@@ -92,6 +94,7 @@ impl PopOp {
             registered: Vec::new(),
             skipped: 0,
             damage: None,
+            is_full: false,
         }
     }
 
@@ -113,6 +116,7 @@ impl PopOp {
             conflation: self.conflation,
             skipped: self.skipped,
             damage: self.damage.map(Box::new),
+            is_full: self.is_full,
             ..Popped::default()
         }
     }

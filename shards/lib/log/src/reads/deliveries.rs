@@ -37,8 +37,8 @@ impl<F: Feature> Core<F> {
     /// Notes a claim, and returns the timestamp before which its messages are a replay. A queue's first group does not replay
     /// those that have been waiting for it.
     pub(crate) fn measure_claim(&mut self, key: GroupSlot, partition: PartitionSlot, splits_retry: bool) -> i64 {
-        if self.has_job_control {
-            self.refresh.request_if_old(self.config.refresh_intervals_us, self.mono_us);
+        if self.shelving.is_some() && self.refresh.is_old(self.mono_us) {
+            self.refresh.request(self.config.refresh_intervals_us);
         }
         let group = &self.groups[key];
         let mut since_us = group.row.as_ref().map_or(0, |row| row.created_us);

@@ -231,6 +231,9 @@ impl<F: Feature> Core<F> {
         }
         let group = self.groups.insert(Group::new(queue, Arc::clone(name), self.cache[queue].lacks_groups));
         self.groups[group].changed_by = self.cache[queue].groups_changed_by;
+        if self.shelving.is_some() {
+            self.groups[group].spans.enable_shelves();
+        }
         self.cache[queue].groups.insert(Arc::clone(name), group);
         self.recount_group(group);
         group

@@ -9,7 +9,7 @@ use queen_model::{
     request::{Acked, Run},
     row::DeadLetter,
     segment::Format,
-    spans::Spans,
+    spans::{Spans, shelf::ShelfWrite},
     store::{Append, Batch, CursorWrite, JobId, LeaseWrite, Work},
 };
 
@@ -203,7 +203,7 @@ impl CursorPlan {
             lease: self.lease,
             failures: self.after.failures,
             consumed: self.after.consumed,
-            spans: self.spans.clone(),
+            spans: self.spans.written(),
         }
     }
 }
@@ -336,7 +336,9 @@ impl<F: Feature> Core<F> {
 
     /// Hands a batch to the store.
     pub(super) fn start_commit(&mut self, mut plan: Plan, behind: Option<JobId>, is_direct: bool) -> JobId {
-        plan.cursors.iter_mut().for_each(|cursor| self.close_write(cursor));
+        let shelves = (plan.cursors.iter_mut().enumerate())
+            .filter_map(|(at, cursor)| Some((at, self.close_write(cursor)?)))
+            .collect();
         let may_be_cached = self.may_be_cached(&plan);
         let appends = plan.appends.iter_mut().map(|append| self.segment_to_append(append)).collect();
         let appended = &plan.appends;
@@ -351,8 +353,17 @@ impl<F: Feature> Core<F> {
         let is_movable = |at: &usize| self.is_movable(&appended[*at]) && claimed.binary_search(at).is_err();
         let movable: Vec<_> = (0..appended.len()).filter(is_movable).collect();
         let until_us = plan.pops.iter().filter_map(|pop| pop.until_us).min();
-        let batch =
-            Batch { behind, appends, movable: movable.clone(), cursors, dead, may_be_cached, is_direct, until_us };
+        let batch = Batch {
+            behind,
+            appends,
+            movable: movable.clone(),
+            cursors,
+            dead,
+            shelves,
+            may_be_cached,
+            is_direct,
+            until_us,
+        };
         let job = self.start(Job::Commit(Box::new(plan)), Work::Commit(batch));
         let sent = self.jobs.plan_of(job).appends.iter().enumerate();
         for (_, append) in sent.filter(|(at, _)| movable.binary_search(at).is_err()) {
@@ -372,12 +383,20 @@ impl<F: Feature> Core<F> {
             && plan.cursors.iter().all(|cursor| caches(cursor.partition) && cursor.dead.is_empty())
     }
 
-    /// Closes a write whose batch is about to be committed, if it is a shared one.
-    pub(crate) fn close_write(&mut self, plan: &mut CursorPlan) {
-        let WritePurpose::Shared(write) = &mut plan.purpose else { return };
-        let ledger = mem::take(&mut write.ledger);
-        (plan.after, plan.spans) = (ledger.position(plan.after.version), ledger.encode(&self.decoded));
-        self.note_claimable((plan.group, plan.partition), &ledger);
+    /// Closes a write whose batch is about to be committed, if it is a shared one. Returns what it does to its shelf.
+    fn close_write(&mut self, plan: &mut CursorPlan) -> Option<ShelfWrite> {
+        let WritePurpose::Shared(write) = &mut plan.purpose else { return None };
+        let (cursor, mut ledger) = ((plan.group, plan.partition), mem::take(&mut write.ledger));
+        self.shelve(cursor, &mut ledger, plan.after.version);
+        (plan.after, plan.spans) = (ledger.position(plan.after.version), self.encode_spans(cursor, &ledger));
+        self.note_claimable(cursor, &ledger);
+        ledger.shelf_write().cloned()
+    }
+
+    /// The spans for the next write of a cursor. It may have only their changes, if the store has the feature for that.
+    pub(crate) fn encode_spans(&self, (group, partition): CursorKey, ledger: &Ledger) -> Spans {
+        let stored = if self.shelving.is_some() { self.groups[group].spans.get(partition) } else { Spans::NONE };
+        ledger.encode(&stored, &self.decoded)
     }
 
     /// Lets pops wait for a closed cursor, if it will have messages for them.

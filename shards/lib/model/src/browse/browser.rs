@@ -12,13 +12,14 @@ use std::{
 
 use hashbrown::HashMap;
 
-use super::{AbortedSearch, MessageList, MessagePage, MessageRow, MessageStatus, PartitionProgress};
+use super::{
+    AbortedSearch, CursorFound, CursorRead, MessageList, MessagePage, MessageRow, MessageStatus, PartitionProgress,
+};
 use crate::{
     id::PartitionId,
     kafka::aborted::range_with,
-    row::{CursorRow, SegmentRow},
+    row::SegmentRow,
     segment::{Segment, compacted::is_compacted, layout::Layout},
-    store::CursorName,
     stored::{Packer, is_encrypted},
 };
 
@@ -36,6 +37,9 @@ const OPENED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The same for the cursors that are read with all their spans.
 const CURSOR_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// This many offsets are looked up on a shelf at once, or those of one segment.
+const SHELVED_OFFSETS: u64 = 4096;
 
 /// Maximum number of segments that are opened at once.
 const OPENED_AT_ONCE_MAX: usize = 1000;
@@ -73,8 +77,8 @@ pub enum BrowseRead {
     Spans(SpanRead),
     /// What some of them hold, for [`Browser::add_contents`].
     Contents(ContentRead),
-    /// A cursor with all its spans, for [`Browser::add_cursor`].
-    Cursor(CursorName),
+    /// More of a cursor, for [`Browser::add_cursor`].
+    Cursor(CursorRead),
 }
 
 /// Segments of one partition to open.
@@ -230,10 +234,11 @@ impl Browser {
                 Some(span) => {
                     let is_skipped = self.status.is_none() && self.skip as u64 >= span.next - span.base;
                     let needs_status = span.stamp_us <= self.to_us && !is_skipped;
-                    if needs_status && let Some(name) = source.progress.missing_cursor(span.base..span.next) {
+                    let lowest = span.base.min(span.next.saturating_sub(SHELVED_OFFSETS));
+                    if needs_status && let Some(read) = source.progress.missing(span.base..span.next, lowest) {
                         let has_room = self.cursor_bytes < CURSOR_BYTES_MAX;
                         self.more |= !has_room;
-                        return has_room.then_some(BrowseRead::Cursor(name));
+                        return has_room.then_some(BrowseRead::Cursor(read));
                     }
                     if let Some((span, from)) = source.take_newest() {
                         self.choose(index, &span, from);
@@ -323,9 +328,9 @@ impl Browser {
     }
 
     /// Takes a cursor, if it still exists.
-    pub fn add_cursor(&mut self, (partition, group): &CursorName, cursor: Option<&CursorRow>, now_us: i64) {
-        let progress = Arc::make_mut(&mut self.sources[self.indexes[partition]].progress);
-        self.cursor_bytes += progress.add_cursor(group, cursor, 0..u64::MAX, now_us);
+    pub fn add_cursor(&mut self, read: CursorRead, found: CursorFound, now_us: i64) {
+        let progress = Arc::make_mut(&mut self.sources[self.indexes[&read.name.0]].progress);
+        self.cursor_bytes += progress.add(read, found, 0..u64::MAX, now_us);
     }
 
     /// Takes the messages of a segment down to an offset, the newest first.

@@ -190,24 +190,48 @@ impl GroupProgress {
     }
 }
 
+/// A part of a cursor that the status of messages depends on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CursorRead {
+    /// The cursor.
+    pub name: CursorName,
+    /// Its shelf, and the offsets to look up there. Without that, it is the cursor with all its spans.
+    pub shelved: Option<(i64, Range<u64>)>,
+}
+
+/// The answer to a [`CursorRead`].
+#[derive(Debug)]
+pub enum CursorFound {
+    /// The cursor, if it still exists.
+    Cursor(Option<CursorRow>),
+    /// The offsets that are on the shelf, in order.
+    Shelved(Vec<u64>),
+}
+
 impl PartitionProgress {
     /// The offset after the messages that can be read.
     fn readable_end(&self) -> u64 {
         self.partition.visibility.map_or(self.partition.next, Visibility::readable_end)
     }
 
-    /// A cursor that was listed without its spans, and whose spans the status of these offsets depends on.
-    fn missing_cursor(&self, offsets: Range<u64>) -> Option<CursorName> {
-        let group = self.groups.iter().find(|group| group.spans.lacks(offsets.start) && group.next < offsets.end)?;
-        Some((self.partition.id, Arc::clone(&group.group)))
+    /// What the status of these offsets depends on, and is not known yet. A shelf is looked up from `lowest` on.
+    fn missing(&self, offsets: Range<u64>, lowest: u64) -> Option<CursorRead> {
+        self.groups.iter().filter(|group| group.next < offsets.end).find_map(|group| {
+            let shelved = group.spans.lacks_shelved(offsets.clone()).map(|shelf| (shelf, lowest..offsets.end));
+            let name = || (self.partition.id, Arc::clone(&group.group));
+            (shelved.is_some() || group.spans.lacks(offsets.start)).then(|| CursorRead { name: name(), shelved })
+        })
     }
 
-    /// Takes such a cursor, which may be gone by now, and keeps its spans in `wanted`. Returns their size in memory.
-    fn add_cursor(&mut self, name: &str, cursor: Option<&CursorRow>, wanted: Range<u64>, now_us: i64) -> usize {
-        let Some(group) = self.groups.iter_mut().find(|group| &*group.group == name) else { return 0 };
-        match cursor.filter(|cursor| !cursor.spans.is_omitted()) {
-            Some(cursor) => *group = GroupProgress::within(cursor, wanted, now_us),
-            None => group.spans = SpanIndex::default(),
+    /// Takes that, and keeps the spans in `wanted`. Returns their size in memory.
+    fn add(&mut self, read: CursorRead, found: CursorFound, wanted: Range<u64>, now_us: i64) -> usize {
+        let Some(group) = self.groups.iter_mut().find(|group| group.group == read.name.1) else { return 0 };
+        match (found, read.shelved) {
+            (CursorFound::Shelved(offsets), Some((_, looked_up))) => group.spans.set_shelved(looked_up, offsets),
+            (CursorFound::Cursor(Some(cursor)), _) if !cursor.spans.is_omitted() => {
+                *group = GroupProgress::within(&cursor, wanted, now_us);
+            }
+            _ => group.spans = SpanIndex::default(),
         }
         group.spans.bytes()
     }
@@ -350,16 +374,16 @@ impl MessageDetail {
         Some(Self { row, letter })
     }
 
-    /// The next cursor that has to be [added](Self::add_cursor) with all its spans before the status is right.
+    /// What has to be [added](Self::add_cursor) next, before the status is right.
     #[must_use]
-    pub fn missing_cursor(&self) -> Option<CursorName> {
-        self.row.progress.missing_cursor(self.row.offset..self.row.offset + 1)
+    pub fn missing_cursor(&self) -> Option<CursorRead> {
+        self.row.progress.missing(self.row.offset..self.row.offset + 1, self.row.offset)
     }
 
-    /// Takes that cursor, if it still exists.
-    pub fn add_cursor(&mut self, group: &str, cursor: Option<&CursorRow>, now_us: i64) {
+    /// Takes that.
+    pub fn add_cursor(&mut self, read: CursorRead, found: CursorFound, now_us: i64) {
         let (progress, offset) = (Arc::make_mut(&mut self.row.progress), self.row.offset);
-        progress.add_cursor(group, cursor, offset..offset + 1, now_us);
+        progress.add(read, found, offset..offset + 1, now_us);
         self.row.status = progress.status(offset, self.letter.is_some());
     }
 }

@@ -234,7 +234,7 @@ structs! {
         yields_to_kafka, facades, holder .. clearance
     }
     Holder { protocol, address, user, client }
-    Popped { tenant, group, lease, runs, conflation, skipped, damage, share_pops .. paused }
+    Popped { tenant, group, lease, runs, conflation, skipped, damage, is_full, share_pops .. paused }
     Run { queue, partition, partition_id, number, redelivered_below, failures, retried, plain_payloads, slices }
     Failures { offset, count, expiries .. since_move, delay }
     AckRequest { tenant, group, acks .. clearance }

@@ -1,18 +1,31 @@
 //! The unfinished messages of a cursor whose leases are per message.
 //!
-//! They lie between the cursor's `next` and `run_end`, in sorted spans. What no span covers is done.
+//! They lie between the cursor's `next` and `run_end`, in sorted spans. What no span covers is done, unless it is
+//! on the cursor's [shelf].
 
+pub mod shelf;
 mod stored;
 
-use std::{ops::Range, sync::Arc};
+use std::{mem, ops::Range, sync::Arc};
 
+use self::{
+    shelf::Shelf,
+    stored::{Changes, List},
+};
 use crate::{id::LeaseId, row::Lease};
 
-/// A cursor with this many unfinished messages only delivers retries.
+/// A cursor with this many messages in its spans only delivers retries.
 pub const UNFINISHED_MAX: u64 = 2000;
 
 /// A load of many cursors [omits](Spans::is_omitted) spans that take more bytes than this.
 pub const LISTED_BYTES_MAX: usize = 1024;
+
+/// A write leaves a list of spans in place if it is larger than this, and stores what has changed. PostgreSQL keeps such a value
+/// apart from its row, and does not log it again.
+const KEPT_LIST_BYTES_MIN: usize = 2048;
+
+/// With more changes than this, the list is written anew. That minimizes the bytes for each job when all of 2,000 leases change.
+const CHANGES_BYTES_MAX: usize = 1400;
 
 /// Consecutive unfinished messages with the same history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,19 +122,45 @@ pub struct Spans(Option<Arc<Stored>>);
 #[derive(Debug, PartialEq, Eq)]
 struct Stored {
     bytes: Box<[u8]>,
+    /// Where the list begins, behind the changes.
+    list_at: usize,
+    /// Whether the store has that list, or gets it with the write of these spans.
+    is_list_stored: bool,
+    shelf: Option<Shelf>,
+    /// The number of messages, with those on the shelf.
     unfinished: u64,
     first_due_us: i64,
 }
 
 impl Stored {
-    const fn empty(bytes: Box<[u8]>) -> Self {
-        Self { bytes, unfinished: 0, first_due_us: i64::MAX }
+    fn new(bytes: Box<[u8]>, list_at: usize, spans: impl Iterator<Item = Span>, shelf: Option<Shelf>) -> Self {
+        let (mut unfinished, mut first_due_us) = (shelf.map_or(0, |shelf| shelf.messages), i64::MAX);
+        for span in spans {
+            (unfinished, first_due_us) =
+                (unfinished.saturating_add(span.to - span.from), first_due_us.min(span.hold.due_us()));
+        }
+        Self { bytes, list_at, is_list_stored: true, shelf, unfinished, first_due_us }
     }
 
-    fn count(mut self, span: Span) -> Self {
-        self.unfinished += span.to - span.from;
-        self.first_due_us = self.first_due_us.min(span.hold.due_us());
-        self
+    fn whole(spans: &[Span], shelf: Option<Shelf>) -> Self {
+        let mut bytes = Vec::new();
+        stored::put_list(&mut bytes, spans, shelf);
+        Self::new(bytes.into(), 0, spans.iter().copied(), shelf)
+    }
+
+    fn parse(bytes: &[u8]) -> Option<Self> {
+        let (changes, list_at) = Changes::of(bytes).map_or((None, 0), |(changes, size)| (Some(changes), size));
+        let (list, named) = (&bytes[list_at..], changes.as_ref().map(|it| (it.unfinished, it.added.shelf)));
+        if list.is_empty() {
+            let (unfinished, shelf) = named.unwrap_or_default();
+            return Some(Self { unfinished, ..Self::new(bytes.into(), list_at, [].into_iter(), shelf) });
+        }
+        let (mut end, mut is_sorted) = (0, true);
+        let spans =
+            stored::spans(changes, list).inspect(|span| is_sorted &= mem::replace(&mut end, span.to) <= span.from);
+        let stored = Self::new(bytes.into(), list_at, spans, named.map_or(List::new(list).shelf, |(_, shelf)| shelf));
+        let fits = stored.unfinished > 0 && named.is_none_or(|(unfinished, _)| unfinished == stored.unfinished);
+        (fits && is_sorted && List::new(list).rest()?.is_empty()).then_some(stored)
     }
 }
 
@@ -132,33 +171,76 @@ impl Spans {
     /// Encodes spans that are sorted, not empty, and do not overlap.
     #[must_use]
     pub fn new(spans: &[Span]) -> Self {
-        let stored = || spans.iter().copied().fold(Stored::empty(stored::encode(spans).into()), Stored::count);
-        Self((!spans.is_empty()).then(|| Arc::new(stored())))
+        Self::NONE.followed_by(spans, None)
     }
 
-    /// Takes the column `spans`. A damaged value counts as none, so that everything from `next` on is delivered again.
+    /// The same with a shelf, for the write that replaces these stored spans. That may have only what has changed.
+    #[must_use]
+    pub fn followed_by(&self, spans: &[Span], shelf: Option<Shelf>) -> Self {
+        let list = self.0.as_ref().filter(|old| old.is_list_stored).map(|old| &old.bytes[old.list_at..]);
+        let changed = list.filter(|list| list.len() > KEPT_LIST_BYTES_MIN).and_then(|list| {
+            let counted = Stored::new(Box::default(), 0, spans.iter().copied(), shelf);
+            let changes = stored::changes(list, spans, shelf, counted.unfinished);
+            let is_worth_it = changes.len() <= CHANGES_BYTES_MAX.min(8 * spans.len());
+            is_worth_it.then(|| Stored { bytes: [&changes, list].concat().into(), list_at: changes.len(), ..counted })
+        });
+        let has_any = !spans.is_empty() || shelf.is_some();
+        Self(has_any.then(|| Arc::new(changed.unwrap_or_else(|| Stored::whole(spans, shelf)))))
+    }
+
+    /// Takes the columns `span_changes` and `spans`, joined, or what a write [has](Self::written). A damaged value counts as none,
+    /// so that everything from `next` on is delivered again.
     #[must_use]
     pub fn from_stored(bytes: Option<&[u8]>) -> Self {
-        Self(bytes.and_then(|bytes| {
-            let mut decoder = stored::Decoder::new(bytes);
-            let stored = decoder.by_ref().fold(Stored::empty(bytes.into()), Stored::count);
-            decoder.is_at_end().then(|| Arc::new(stored))
-        }))
+        Self(bytes.and_then(Stored::parse).map(Arc::new))
     }
 
-    /// The column `spans`. It has the 16 bytes of each lease's id as they are, so a database can search it.
+    /// Those columns. They have the bytes of each lease's id and of the shelf's as they are, so a database can search them. It may
+    /// find ones that have ended.
     #[must_use]
     pub fn stored(&self) -> Option<&[u8]> {
         self.0.as_ref().map(|stored| &*stored.bytes)
     }
 
-    /// The size of that.
+    /// What a write of them has: only the changes, if there are any.
+    #[must_use]
+    pub fn written(&self) -> Self {
+        match self.0.as_deref() {
+            Some(stored @ &Stored { list_at: 1.., .. }) => Self(Some(Arc::new(Stored {
+                bytes: stored.bytes[..stored.list_at].into(),
+                first_due_us: i64::MAX,
+                ..*stored
+            }))),
+            _ => self.clone(),
+        }
+    }
+
+    /// The column `span_changes`, if it has a value. A write then leaves the column `spans` as it is. That begins with a zero
+    /// byte, which no list does.
+    #[must_use]
+    pub fn changes(&self) -> Option<&[u8]> {
+        self.0.as_ref().map(|stored| &stored.bytes[..stored.list_at]).filter(|changes| !changes.is_empty())
+    }
+
+    /// The cursor's shelf.
+    #[must_use]
+    pub fn shelf(&self) -> Option<Shelf> {
+        self.0.as_ref()?.shelf
+    }
+
+    /// Whether the spans have as many messages as they may.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.unfinished().unwrap_or(0).saturating_sub(self.shelf().map_or(0, |shelf| shelf.messages)) >= UNFINISHED_MAX
+    }
+
+    /// The size of the stored form.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.stored().map_or(0, <[u8]>::len)
     }
 
-    /// The column `unfinished`: the number of messages.
+    /// The column `unfinished`: the number of messages, with those on the shelf.
     #[must_use]
     pub fn unfinished(&self) -> Option<u64> {
         self.0.as_ref().map(|stored| stored.unfinished)
@@ -176,18 +258,19 @@ impl Spans {
         self.stored().is_some_and(<[u8]>::is_empty)
     }
 
-    /// When the first of the messages may be delivered again.
+    /// When the first of the messages in the spans may be delivered again.
     #[must_use]
     pub fn first_due_us(&self) -> Option<i64> {
-        self.0.as_ref().map(|stored| stored.first_due_us)
+        self.0.as_ref().map(|stored| stored.first_due_us).filter(|&due_us| due_us < i64::MAX)
     }
 
     /// The spans, in order.
     pub fn iter(&self) -> impl Iterator<Item = Span> {
-        stored::Decoder::new(self.stored().unwrap_or_default())
+        let (bytes, list_at) = self.0.as_ref().map_or((&[][..], 0), |stored| (&stored.bytes, stored.list_at));
+        stored::spans(Changes::of(bytes).map(|(changes, _)| changes), &bytes[list_at..])
     }
 
-    /// Counts the messages from `log_start` on.
+    /// Counts the messages in the spans from `log_start` on.
     #[must_use]
     pub fn counts(&self, log_start: u64, now_us: i64) -> SpanCounts {
         let mut counts = SpanCounts::default();
@@ -208,7 +291,10 @@ impl Spans {
             Hold::Leased(lease) => Span { hold: Hold::Leased(lease.shortened(latest_us)), ..span },
             _ => span,
         };
-        self.iter().any(|span| shorten(span) != span).then(|| Self::new(&self.iter().map(shorten).collect::<Vec<_>>()))
+        self.iter().any(|span| shorten(span) != span).then(|| {
+            let shortened = Stored::whole(&Vec::from_iter(self.iter().map(shorten)), self.shelf());
+            Self(Some(Arc::new(Stored { is_list_stored: false, ..shortened })))
+        })
     }
 }
 
@@ -233,6 +319,37 @@ mod tests {
         let spans = spans(&[leased(i64::MAX), Hold::Due, Hold::Delayed(NOW_US), Hold::Released(Uuid([9; 16]))]);
         let read = Spans::from_stored(Spans::new(&spans).stored());
         assert_eq!((read.iter().collect::<Vec<_>>(), read.unfinished()), (spans, Some(8)));
+    }
+
+    #[test]
+    fn a_write_beside_many_leases_has_only_its_changes_and_is_read_whole() {
+        let mut spans = spans(&[leased(NOW_US); 1900]);
+        let (mut stored, mut written_bytes) = (Spans::new(&spans), 0);
+        for job in 0..1000 {
+            let ended = spans.remove(job * 7 % 1800);
+            spans.push(Span { from: 6000 + 3 * job as u64, to: 6001 + 3 * job as u64, ..ended });
+            let shelf = (job % 3 > 0).then_some(Shelf {
+                id: -1,
+                revision: 2,
+                messages: 3,
+                first: 4,
+                removed_end: 1,
+                due_us: NOW_US,
+            });
+            let next = stored.followed_by(&spans, shelf);
+            assert_eq!(Spans::from_stored(next.written().stored()).unfinished(), next.unfinished());
+            written_bytes += next.written().bytes();
+            stored = Spans::from_stored(next.stored());
+            assert_eq!((Vec::from_iter(stored.iter()), stored.shelf()), (spans.clone(), shelf));
+        }
+        assert!(written_bytes < 1000 * 2000, "{written_bytes}");
+    }
+
+    #[test]
+    fn shortened_spans_are_written_whole_because_the_store_has_others() {
+        let spans = spans(&[leased(NOW_US); 100]);
+        let shortened = Spans::new(&spans).shortened(0).expect("the clock was set back");
+        assert_eq!(shortened.followed_by(&Vec::from_iter(shortened.iter()), None).changes(), None);
     }
 
     #[test]

@@ -23,6 +23,7 @@
 
 use queen_model::{
     id::Uuid,
+    spans::shelf::Shelved,
     store::{Append, Batch, Committed},
 };
 use tokio_postgres::Row;
@@ -40,7 +41,7 @@ use crate::{
     },
     connection::session::{QueryError, Session, Sql},
     queries::{
-        Parameters, aborted,
+        Parameters, aborted, shelves,
         values::{Id, get, newest_cursor},
     },
 };
@@ -191,7 +192,7 @@ macro_rules! lock_cursors {
 }
 pub(crate) use lock_cursors;
 
-/// Updates cursors `c` from rows `w`.
+/// Updates cursors `c` from rows `w`, whose spans may be [changes](queen_model::spans::Spans::changes).
 ///
 /// Spans end the note of Kafka's last commit. So the next commit differs from the row, and clears them even at the same offset.
 macro_rules! update_cursors {
@@ -200,7 +201,8 @@ macro_rules! update_cursors {
         lease_until_us = greatest(w.floor_us, w.now_us + w.for_us), retries = w.retries, consumed = w.consumed,
         failed_at = w.failed_at, failures = w.failures, lease_length_us = w.lease_length_us, as_of_version = w.version,
         expiries = w.expiries, delay = w.delay, moved_us = CASE WHEN c.next = w.next THEN c.moved_us ELSE w.now_us END,
-        unfinished = w.unfinished, spans = w.spans, note = CASE WHEN w.spans IS NULL THEN c.note END"
+        unfinished = w.unfinished, span_changes = CASE WHEN get_byte(w.spans, 0) = 0 THEN w.spans END,
+        spans = CASE WHEN get_byte(w.spans, 0) = 0 THEN c.spans ELSE w.spans END, note = CASE WHEN w.spans IS NULL THEN c.note END"
     };
 }
 pub(crate) use update_cursors;
@@ -477,21 +479,25 @@ pub(crate) async fn send(
     apart: &Apart,
 ) -> Result<(Vec<Row>, Option<Vec<Row>>), QueryError> {
     let (ranges, has_movable) = (aborted::columns(batch.appends.iter()), !batch.movable.is_empty());
-    if ranges.is_none() && !has_movable && !batch.may_be_cached {
+    let shelves = shelves::columns(batch);
+    if ranges.is_none() && shelves.is_none() && !has_movable && !batch.may_be_cached {
         return Ok((session.query(sql, parameters).await?, None));
     }
-    let ranges = ranges.as_ref().map(|ranges| ranges.after(&[]));
+    let [ranges, shelves] = [&ranges, &shelves].map(|columns| columns.as_ref().map(|columns| columns.after(&[])));
     let cached = batch.may_be_cached.then(|| caching::partitions(batch));
     let cached: Parameters<'_> = &[&cached];
     let mut steps = vec![(sql, parameters)];
     steps.extend(ranges.as_deref().map(|ranges| (&aborted::STORE, ranges)));
+    steps.extend(shelves.as_deref().map(|shelves| (&shelves::WRITE, shelves)));
     steps.extend(batch.may_be_cached.then_some((&caching::DO_NOT_WAIT, cached)));
     if !has_movable {
         return Ok((session.transaction(&steps).await?.swap_remove(0), None));
     }
     let letters = batch.dead.iter().map(|(_, letter)| letter.record.len());
     let spans = batch.cursors.iter().map(|cursor| cursor.spans.bytes());
-    let bytes = CommitSize::of(batch.appends.iter(), apart).bytes() + letters.chain(spans).sum::<usize>();
+    let bytes = CommitSize::of(batch.appends.iter(), apart).bytes()
+        + letters.chain(spans).sum::<usize>()
+        + batch.shelf_rows() * size_of::<Shelved>() * 2;
     movable::send(session, &steps, batch, bytes).await
 }
 

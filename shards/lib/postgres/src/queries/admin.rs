@@ -66,7 +66,7 @@ const DELETE: Sql = Sql {
 /// The cursors of any tenant that have a lease, on a run or in spans. It reads all cursors.
 const FIND_LEASE: Sql = Sql {
     text: "SELECT partition_id, group_name FROM queen.cursor
-        WHERE lease_id = $1 OR position(uuid_send($1) IN spans) > 0",
+        WHERE lease_id = $1 OR position(uuid_send($1) IN coalesce(span_changes, '') || spans) > 0",
     types: &[Type::UUID],
 };
 /// Extends a lease on the runs of the cursors that `$5` and `$6` name, and never shortens it. They are sorted, so it locks them
@@ -122,6 +122,7 @@ pub(crate) async fn admin(session: &Session, upkeep: &Upkeep, admin: &Admin) -> 
         }
         Admin::Prune { limit } => {
             let more = keys::prune(session, *limit).await?
+                | super::shelves::prune(session, *limit).await?
                 | traces::prune(session, *limit).await?
                 | kafka_transactions::prune(session, *limit).await?;
             Ok(AdminOutcome::Pruned { more })

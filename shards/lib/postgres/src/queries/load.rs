@@ -27,7 +27,7 @@ use super::{
     values,
     values::{
         Id, count, cursor_columns, get, group_columns, id, is_snapshot, newest_cursor, partition_columns,
-        partition_from, queue_columns,
+        partition_from, queue_columns, whole_spans,
     },
 };
 use crate::{
@@ -150,7 +150,9 @@ const LEASE: Sql = Sql {
         cursor_columns!(),
         ", p.number FROM queen.cursor c",
         with_owners!("c.partition_id"),
-        "WHERE q.tenant = $1 AND (c.lease_id = $2 OR position(uuid_send($2) IN c.spans) > 0) LIMIT 1000"
+        "WHERE q.tenant = $1 AND (c.lease_id = $2 OR position(uuid_send($2) IN ",
+        whole_spans!(),
+        ") > 0) LIMIT 1000"
     ),
     types: &[Type::UUID, Type::UUID],
 };
@@ -163,7 +165,9 @@ const LEASE_AMONG: Sql = Sql {
         newest_cursor!("w.partition_id", "w.group_name"),
         ") c",
         with_owners!("c.partition_id"),
-        "WHERE q.tenant = $1 AND (c.lease_id = $2 OR position(uuid_send($2) IN c.spans) > 0) LIMIT 1000"
+        "WHERE q.tenant = $1 AND (c.lease_id = $2 OR position(uuid_send($2) IN ",
+        whole_spans!(),
+        ") > 0) LIMIT 1000"
     ),
     types: &[Type::UUID, Type::UUID, Type::UUID_ARRAY, Type::TEXT_ARRAY],
 };
@@ -255,6 +259,7 @@ pub(crate) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
             Loaded::Candidates(super::decode(rows, candidate).await?)
         }
         Load::Cursor { partition, group } => Loaded::Cursor(cursor(session, *partition, group).await?),
+        Load::Shelf(read) => Loaded::Shelf(super::shelves::read(session, read).await?),
         Load::Segments { .. } | Load::CatchUp(_) => unreachable!("they need the keys or the bucket"),
         Load::Indexes { partition, since_us, below } => {
             let (below, bytes) = (below.cast_signed(), queen_storage::INDEX_PAGE_BYTES as i64);

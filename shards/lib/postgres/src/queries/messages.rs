@@ -138,8 +138,9 @@ impl Run<ListMessages> for Db<'_> {
         while let Some(read) = browser.next_read() {
             match read {
                 BrowseRead::Spans(read) => browser.add(&read, spans(session, &read).await?),
-                BrowseRead::Cursor(name) => {
-                    browser.add_cursor(&name, load::cursor(session, name.0, &name.1).await?.as_ref(), now_us);
+                BrowseRead::Cursor(read) => {
+                    let found = unfinished::read_cursor(session, &read).await?;
+                    browser.add_cursor(read, found, now_us);
                 }
                 BrowseRead::Contents(mut read) => {
                     let segments = first_segments(session, keys, tier, &read.segments).await?;

@@ -32,6 +32,7 @@ pub(crate) mod reclaim;
 mod registry;
 mod retain;
 pub(crate) mod safe_time;
+pub(crate) mod shelves;
 mod staged_offsets;
 mod stored;
 pub(crate) mod streams;

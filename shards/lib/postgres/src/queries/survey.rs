@@ -79,7 +79,7 @@ const GROUPS: Sql = Sql {
         counts AS (
             SELECT t.queue_id, t.group_name, t.is_known,
                 greatest(t.next - greatest(t.position, t.run_end - t.unfinished), 0) AS pending,
-                CASE WHEN t.next > t.position THEN (SELECT s.stamp_us FROM queen.segment s
+                CASE WHEN t.next > t.position AND t.unfinished IS NULL THEN (SELECT s.stamp_us FROM queen.segment s
                     WHERE s.partition_id = t.id AND s.base <= t.position ORDER BY s.base DESC LIMIT 1) END AS oldest_us,
                 0 AS dead, t.unfinished
             FROM positions t

@@ -18,7 +18,7 @@ use tokio_postgres::{Row, types::Type};
 use super::{
     Db, load,
     lookup::{cursors_of, partition_by_id, queue_by_name},
-    values::{self, CURSOR_COLUMNS, Id, count, cursor_columns, newest_cursor},
+    values::{self, CURSOR_COLUMNS, Id, count, cursor_columns, newest_cursor, whole_spans},
 };
 use crate::connection::session::{QueryError, Session, Sql};
 
@@ -69,9 +69,14 @@ impl Run<FindEndedLeases> for Db<'_> {
 const TAGGED: Sql = Sql {
     text: concat!(
         "SELECT encode(substr(c.leases, position(t.tag IN c.leases) - 6, 16), 'hex')::uuid, p.id
-FROM ", queue_by_name!("$1", "$2"), " q
+FROM ",
+        queue_by_name!("$1", "$2"),
+        " q
 CROSS JOIN LATERAL (SELECT id FROM queen.partition WHERE queue_id = q.id ORDER BY number OFFSET 0) p
-CROSS JOIN LATERAL (SELECT coalesce(uuid_send(c.lease_id), '') || coalesce(c.spans, '') AS leases FROM queen.cursor c WHERE ",
+CROSS JOIN LATERAL (SELECT coalesce(uuid_send(c.lease_id), '') || coalesce(",
+        whole_spans!(),
+        ", '') AS leases
+    FROM queen.cursor c WHERE ",
         newest_cursor!("p.id", "$3"),
         ") c
 JOIN unnest($4) AS t(tag) ON position(t.tag IN c.leases) BETWEEN 7 AND octet_length(c.leases) - 9

@@ -135,6 +135,13 @@ macro_rules! group_columns {
         "g.group_name, g.mode, g.from_us, g.created_us, g.conflation, g.paused_us"
     };
 }
+/// The spans of a cursor `c` behind their changes, or null.
+macro_rules! whole_spans {
+    () => {
+        "coalesce(c.span_changes, '') || c.spans"
+    };
+}
+pub(crate) use whole_spans;
 /// The columns of [`cursor`], from the table `c`. If an older broker has written the row last, its failures
 /// count for the next message, and the length of the lease is unknown. Large spans are omitted, unless it is `whole`.
 macro_rules! cursor_columns {
@@ -142,9 +149,9 @@ macro_rules! cursor_columns {
         cursor_columns!(with "CASE WHEN octet_length(c.spans) > 1024 THEN ''::bytea ELSE c.spans END AS spans")
     };
     (whole) => {
-        cursor_columns!(with "c.spans")
+        cursor_columns!(with $crate::queries::values::whole_spans!())
     };
-    (with $spans:literal) => {
+    (with $spans:expr) => {
         concat!(
             "c.partition_id, c.group_name, c.version, c.next, c.run_end, c.lease_id, c.lease_until_us, c.retries, c.consumed,
          CASE WHEN c.as_of_version = c.version THEN c.failed_at ELSE c.next END AS failed_at,

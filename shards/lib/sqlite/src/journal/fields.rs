@@ -19,7 +19,10 @@ use queen_model::{
     kafka::transactions::{AbortedRange, Visibility},
     record::{Reader, put_bytes, put_varint},
     row::{DeadLetter, Failures},
-    spans::Spans,
+    spans::{
+        Spans,
+        shelf::{ShelfWrite, Shelved},
+    },
     store::{Append, Batch, CursorWrite, LeaseWrite},
     stored::StoredBody,
 };
@@ -48,7 +51,7 @@ macro_rules! fields {
 }
 
 fields! {
-    Batch { appends, cursors, dead } without { behind, movable, may_be_cached, is_direct, until_us };
+    Batch { appends, cursors, dead } without { shelves, behind, movable, may_be_cached, is_direct, until_us };
     Append {
         partition, queue, base, next, floor_us, ahead_us, mark, follows, hashes, data, tail, time_max_ms, visibility, aborted
     } without { has_only_markers };
@@ -60,6 +63,8 @@ fields! {
     LeaseWrite { id, floor_us, for_us, length_us };
     Failures { offset, count, since_move, expiries } without { delay };
     Delay { offset, until_us };
+    ShelfWrite { shelf, put, taken };
+    Shelved { offset, due_us, failures, expiries };
     DeadLetter { id, partition, offset, group, transaction_id, error, retries, record } without { encrypted_in };
 }
 
@@ -82,6 +87,7 @@ macro_rules! converted {
 converted! {
     u64: |it| put_varint(*it), varint(Some(it));
     i64: |it| put_varint(it.cast_unsigned()), varint(Some(it.cast_signed()));
+    u32: |it| put_varint((*it).into()), varint(it.try_into().ok());
     usize: |it| put_varint(*it as u64), varint(it.try_into().ok());
     Vec<u8>: |it| put_bytes(it), bytes(Some(it.to_vec()));
     String: |it| put_bytes(it.as_bytes()), bytes(str::from_utf8(it).ok().map(Self::from));

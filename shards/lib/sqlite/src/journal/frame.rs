@@ -3,10 +3,10 @@
 //! ```text
 //! frame  := header rows body* zero*
 //! header := salt number synced commit now_us rows_bytes bytes rows_sum sum      each u64le
-//! rows   := batch list(option(bytes:number reference:bytes)) [list(delay) [list(spans:bytes)]]
+//! rows   := batch list(option(bytes:number reference:bytes)) [list(delay) [list(spans:bytes) [list(cursor:number shelf)]]]
 //! ```
 //!
-//! Each of the last two lists has an entry for every cursor, or is empty if no cursor has any. Empty ones at the end are left out.
+//! The lists of delays and spans have an entry for every cursor, or are empty if no cursor has any. Empty lists at the end are left out.
 //!
 //! A small body lies in its row. A large one lies behind the rows, where it stays, and the list has its size and its
 //! [`Reference`], counted from the first body. Each checksum covers the next: `sum` the header, `rows_sum` the rows, and the
@@ -105,7 +105,10 @@ impl Rows {
         self.apart.put(&mut stored);
         let delays = trailing_list(self.batch.cursors.iter().map(|cursor| &cursor.failures.delay));
         let spans = trailing_list(self.batch.cursors.iter().map(|cursor| &cursor.spans));
-        if !spans.is_empty() {
+        if !self.batch.shelves.is_empty() {
+            (delays, spans).put(&mut stored);
+            self.batch.shelves.put(&mut stored);
+        } else if !spans.is_empty() {
             (delays, spans).put(&mut stored);
         } else if !delays.is_empty() {
             delays.put(&mut stored);
@@ -120,10 +123,14 @@ impl Rows {
         let (mut batch, apart): (Batch, Vec<_>) = Field::get(&mut reader)?;
         read_trailing_list(&mut reader, batch.cursors.iter_mut().map(|cursor| &mut cursor.failures.delay))?;
         read_trailing_list(&mut reader, batch.cursors.iter_mut().map(|cursor| &mut cursor.spans))?;
+        if !reader.0.is_empty() {
+            batch.shelves = Vec::get(&mut reader).filter(|shelves| !shelves.is_empty())?;
+        }
         let is_sound = reader.0.is_empty()
             && apart.len() == batch.appends.len()
             && batch.cursors.iter().filter_map(|cursor| cursor.needs_append).all(|index| index < apart.len())
-            && batch.dead.iter().all(|(index, _)| *index < batch.cursors.len());
+            && batch.dead.iter().all(|(index, _)| *index < batch.cursors.len())
+            && batch.shelves.iter().all(|(index, _)| *index < batch.cursors.len());
         is_sound.then_some(Self { batch, apart })
     }
 
@@ -194,7 +201,8 @@ impl Packed {
         // What the memory had before may be plain text of an encrypted queue.
         rest.fill(0);
         large.into_iter().for_each(|(index, body)| batch.appends[index].data = body);
-        let load = Load::of(bytes as u64, batch.appends.len() + batch.cursors.len(), rows.len());
+        let load =
+            Load::of(bytes as u64, batch.appends.len() + batch.cursors.len() + batch.shelf_rows() / 8, rows.len());
         Self { buffer, load, rows_sum: checksum([&rows[..]]), rows }
     }
 
@@ -220,7 +228,10 @@ mod tests {
         kafka::transactions::{AbortedRange, Visibility},
         row::{DeadLetter, Failures},
         segment::Format,
-        spans::{Span, Spans},
+        spans::{
+            Span, Spans,
+            shelf::{ShelfWrite, Shelved},
+        },
         store::{Append, CursorWrite, KEEP_LEASE, LeaseWrite},
     };
 
@@ -337,6 +348,14 @@ mod tests {
             assert_eq!(rows.encode(), [&before, delays, &[2, 0, 6, 1, 19, 1, 0, 0, 0]].concat());
             assert_eq!(Rows::decode(&rows.encode()), Some(rows));
         }
+    }
+
+    #[test]
+    fn rows_keep_the_changes_of_shelves() {
+        let mut rows = Rows { batch: batch(), apart: vec![None; 3] };
+        let put = vec![Shelved { offset: 1, due_us: 2, failures: 3, expiries: 4 }];
+        rows.batch.shelves.push((0, ShelfWrite { shelf: -5, put, taken: vec![6] }));
+        assert_eq!(Rows::decode(&rows.encode()), Some(rows));
     }
 
     /// A broker replays what the release before has written.

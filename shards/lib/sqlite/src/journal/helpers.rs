@@ -38,11 +38,11 @@ pub(super) fn is_light(write: &mut Write) -> bool {
     const OWN_BYTES_MAX: usize = 64 << 10;
     /// A row takes as long as this many bytes.
     const ROW_BYTES: usize = 512;
-    let Batch { appends, cursors, dead, .. } = batch_of(write);
+    let batch @ Batch { appends, cursors, dead, .. } = &*batch_of(write);
     let appended = appends.iter().map(|append| append.data.len() + append.hashes.len() + append.tail.len());
     let spans = cursors.iter().map(|cursor| cursor.spans.bytes());
     let bytes: usize = appended.chain(spans).chain(dead.iter().map(|(_, letter)| letter.record.len())).sum();
-    bytes + ROW_BYTES * (appends.len() + cursors.len()) <= OWN_BYTES_MAX
+    bytes + ROW_BYTES * (appends.len() + cursors.len() + batch.shelf_rows() / 8) <= OWN_BYTES_MAX
 }
 
 /// Turns batches into frames.

@@ -12,7 +12,7 @@ use queen_model::{
 };
 use rusqlite::{Connection, Result, params};
 
-use super::{aborted, columns, large_spans};
+use super::{aborted, columns, large_spans, shelves};
 use crate::bodies::row_sum;
 use crate::{bodies::file::FileExtent, sql::Sql};
 
@@ -38,6 +38,9 @@ pub(crate) fn commit(
     for (cursor, letter) in batch.dead.iter().filter(|(cursor, _)| cursors[*cursor]) {
         debug_assert_eq!(letter.partition, batch.cursors[*cursor].partition);
         bury(connection, letter, now_us)?;
+    }
+    for (cursor, shelf) in batch.shelves.iter().filter(|(cursor, _)| cursors[*cursor]) {
+        shelves::write(connection, &batch.cursors[*cursor], shelf)?;
     }
     Ok(Committed { now_us, stamps, moved: Vec::new(), cursors })
 }
@@ -180,13 +183,14 @@ pub(crate) fn cursor(connection: &Connection, write: &CursorWrite, now_us: i64) 
         now_us,
         delay,
         write.spans.unfinished().map(u64::cast_signed),
-        large_spans::in_row(write)
+        large_spans::in_row(write),
+        write.spans.changes()
     ];
     let sql = if write.expect.is_some() {
         "UPDATE cursor SET version = ?3, next = ?4, run_end = ?5, lease_id = ?6, lease_until_us = ?7, retries = ?8,
          consumed = ?9, failed_at = ?11, failures = ?12, lease_length_us = ?13, as_of_version = ?3, expiries = ?14,
-         moved_us = iif(next = ?4, moved_us, ?15), delay = ?16, unfinished = ?17, spans = ?18,
-         note = iif(?17 IS NULL, note, NULL)
+         moved_us = iif(next = ?4, moved_us, ?15), delay = ?16, unfinished = ?17, span_changes = ?19,
+         spans = iif(?19 IS NULL, ?18, spans), note = iif(?17 IS NULL, note, NULL)
          WHERE partition_id = ?1 AND group_name = ?2 AND version = ?10
              AND NOT EXISTS (SELECT 1 FROM dropped_queue d CROSS JOIN partition p ON p.id = ?1 AND p.queue_id = d.id)"
     } else {
@@ -194,7 +198,7 @@ pub(crate) fn cursor(connection: &Connection, write: &CursorWrite, now_us: i64) 
          (partition_id, group_name, version, next, run_end, lease_id, lease_until_us, retries, consumed, failed_at,
              failures, lease_length_us, as_of_version, expiries, moved_us, delay, unfinished, spans)
          SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?11, ?12, ?13, ?3, ?14, ?15, ?16, ?17, ?18
-         WHERE ?10 IS NULL AND EXISTS (SELECT 1 FROM partition WHERE id = ?1 AND queue_id NOT IN dropped_queue)"
+         WHERE ?10 IS NULL AND ?19 IS NULL AND EXISTS (SELECT 1 FROM partition WHERE id = ?1 AND queue_id NOT IN dropped_queue)"
     };
     let is_written = connection.change(sql, row)? == 1;
     if is_written {

@@ -12,9 +12,9 @@ use crate::sql::Sql;
 /// One overflow page.
 const IN_ROW_BYTES_MAX: usize = 4096;
 
-/// The spans of a cursor `c`, wherever they lie.
-pub(super) const WHOLE_SPANS: &str = "iif(length(c.spans) = 0,
-    (SELECT l.spans FROM large_spans l WHERE l.partition_id = c.partition_id AND l.group_name = c.group_name), c.spans)";
+/// The spans of a cursor `c`, wherever they lie, behind their changes.
+pub(super) const WHOLE_SPANS: &str = "CAST(coalesce(c.span_changes, x'') || iif(length(c.spans) = 0,
+    (SELECT l.spans FROM large_spans l WHERE l.partition_id = c.partition_id AND l.group_name = c.group_name), c.spans) AS BLOB)";
 
 /// The value of the cursor's own column.
 pub(super) fn in_row(write: &CursorWrite) -> Option<&[u8]> {

@@ -67,6 +67,7 @@ pub(crate) fn load(connection: &Connection, load: &Load, now_us: i64, safe_us: i
         }
         Load::Freed(queue, acks) => Loaded::Freed(at_once(pending::freed(&File { connection, now_us }, *queue, acks))?),
         Load::Cursor { partition, group } => Loaded::Cursor(cursor(connection, *partition, group)?),
+        Load::Shelf(read) => Loaded::Shelf(super::shelves::read(connection, read)?),
         Load::CatchUp(_) => unreachable!("no other broker writes here"),
         Load::Segments { .. } => unreachable!("threads of their own load segments"),
         Load::Indexes { partition, since_us, below } => indexes(connection, *partition, *since_us, *below)?,

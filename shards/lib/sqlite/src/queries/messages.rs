@@ -38,8 +38,9 @@ impl Run<ListMessages> for FileReader<'_> {
         while let Some(read) = browser.next_read() {
             match read {
                 BrowseRead::Spans(read) => browser.add(&read, spans(connection, &read)?),
-                BrowseRead::Cursor(name) => {
-                    browser.add_cursor(&name, load::cursor(connection, name.0, &name.1)?.as_ref(), now_us);
+                BrowseRead::Cursor(read) => {
+                    let found = at_once(unfinished::read_cursor(&self.file(), &read))?;
+                    browser.add_cursor(read, found, now_us);
                 }
                 BrowseRead::Contents(mut read) => {
                     let segments = contents(connection, bodies, keys, &read.segments)?;

@@ -32,6 +32,7 @@ mod read;
 pub(crate) mod reclaim;
 pub(crate) mod retain;
 pub(crate) mod segments;
+mod shelves;
 mod staged_offsets;
 mod stored;
 mod streams;

@@ -42,7 +42,8 @@ const PARTITIONS_OF_QUEUE: &str = partitions_where!("p.queue_id = ?1 AND p.numbe
 /// segment that holds a position is the last one that begins at or before it.
 const GROUPS: &str = concat!(
     "
-    SELECT group_name, is_known, max(:end - max(position, coalesce(run_end - unfinished, 0)), 0), CASE WHEN :end > position THEN
+    SELECT group_name, is_known, max(:end - max(position, coalesce(run_end - unfinished, 0)), 0), CASE WHEN :end > position
+        AND unfinished IS NULL THEN
         (SELECT s.stamp_us FROM segment s WHERE s.partition_id = :id AND s.base <= position ORDER BY s.base DESC LIMIT 1)
         END, 0, coalesce(unfinished, 0)
     FROM (

@@ -16,7 +16,7 @@ mod keys;
 pub mod offsets;
 pub mod positions;
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use hashbrown::HashMap;
 use queen_contracts::queries::reads::ListIdle;
@@ -30,6 +30,7 @@ use queen_model::{
     },
     key::{KeyName, KeyRange, KeyRow},
     row::{CursorRow, QueueRow},
+    spans::shelf::Shelf,
 };
 
 use crate::jumps::Delivered;
@@ -74,6 +75,10 @@ queen_contracts::queries! {
     HeldCursors<'a> { partitions: &'a [PartitionId], group: Option<&'a str> } -> Vec<(u64, CursorRow)>;
     /// A cursor with all its spans.
     ReadCursor<'a> { partition: PartitionId, group: &'a str } -> Option<CursorRow>;
+    /// Counts the messages on a shelf. Those below `from` are removed.
+    CountShelved { shelf: Shelf, from: u64, now_us: i64 } -> ShelfCounts;
+    /// Those of some offsets that are on a shelf, in order.
+    ListShelved { shelf: i64, offsets: Range<u64> } -> Vec<u64>;
     /// When a group's cursors in these partitions last moved. It is 0 if an older broker has made the cursor.
     CursorMoves<'a> { group: &'a str, partitions: &'a [PartitionId] } -> HashMap<PartitionId, i64>;
     /// The queues on which a group is registered.
@@ -113,6 +118,17 @@ pub struct Partition {
     pub number: u64,
     /// Its name.
     pub name: Arc<str>,
+}
+
+/// The messages on a shelf that no longer wait.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ShelfCounts {
+    /// Those that retention has removed.
+    pub removed: u64,
+    /// Those that are due.
+    pub due: u64,
+    /// The lowest offset of these.
+    pub first_due: Option<u64>,
 }
 
 /// The messages that lie before a reader.

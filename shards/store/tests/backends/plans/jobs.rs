@@ -37,7 +37,10 @@ use queen_model::{
     retention::{QueueName, RecordDeletion, Retain, Trim},
     row::{DeadLetter, PartitionRow},
     sharing::CatchUp,
-    spans::{Span, Spans},
+    spans::{
+        Span, Spans,
+        shelf::{Shelf, ShelfRead, ShelfWrite, Shelved},
+    },
     store::{Admin, Append, Batch, Create, Created, CursorWrite, Done, FirstPop, LeaseWrite, Load, Loaded, Work},
     summary::SummaryPage,
     trace::{NewTrace, Page, Trace, TraceFilter},
@@ -188,12 +191,55 @@ impl Subject<'_> {
             ..Batch::default()
         })
         .await;
+        self.shelves().await;
         // These would pass their own ids.
         for cursors in [Vec::new(), self.each(|row| CursorWrite { expect: Some(-1), ..cursor(row, "g", 0) })] {
             let appends = self.each(|row| Append { base: 0, next: 1, ..append(row, 1, 2) });
             commit(Batch { movable: (0..appends.len()).collect(), appends, cursors, ..Batch::default() }).await;
         }
         letters
+    }
+
+    /// Puts two messages on a shelf in each partition, and takes one back.
+    async fn shelves(&self) {
+        let shelf = |row: &PartitionRow| Shelf {
+            id: -row.number.cast_signed(),
+            revision: 1,
+            messages: 2,
+            first: 0,
+            removed_end: 0,
+            due_us: 1,
+        };
+        let message = |offset| Shelved { offset, due_us: 1, failures: 1, expiries: 0 };
+        for (expect, put, taken) in [(None, vec![message(0), message(1)], vec![]), (Some(1), vec![], vec![1])] {
+            let cursors = self.each(|row| {
+                let spans = Spans::NONE.followed_by(&[], Some(shelf(row)));
+                CursorWrite {
+                    expect,
+                    version: 1 + expect.unwrap_or(0),
+                    run_end: 2,
+                    spans,
+                    ..cursor(row, "shelving", 0)
+                }
+            });
+            let writes = self.each(|row| ShelfWrite { shelf: shelf(row).id, put: put.clone(), taken: taken.clone() });
+            let shelves = writes.into_iter().enumerate().collect();
+            self.meter.work(self.width, Work::Commit(Batch { cursors, shelves, ..Batch::default() })).await;
+        }
+        let (partition, group) = (self.partitions[0].id, Arc::<str>::from("shelving"));
+        // The second has all the other rows.
+        for shelf in [shelf(&self.partitions[0]), Shelf { id: 0, ..shelf(&self.partitions[0]) }] {
+            let read = ShelfRead {
+                partition,
+                group: group.clone(),
+                shelf,
+                from: 2,
+                until_us: i64::MAX,
+                limit: 3,
+                offsets: vec![9],
+            };
+            self.meter.load(5, Load::Shelf(read.into())).await;
+        }
     }
 
     async fn letters(&self, letters: &[Uuid]) {

@@ -55,6 +55,7 @@ pub async fn an_append_to_a_missing_partition_is_left_out(rig: &Rig) {
         may_be_cached: false,
         is_direct: false,
         until_us: None,
+        shelves: Vec::new(),
         appends: vec![append(&gone, 0, 1)],
         cursors: vec![cursor(&gone, "g", 0)],
         dead: Vec::new(),
@@ -127,6 +128,7 @@ pub async fn a_cursor_is_written_only_with_the_append_that_it_needs(rig: &Rig) {
         may_be_cached: false,
         is_direct: false,
         until_us: None,
+        shelves: Vec::new(),
         appends: vec![append(&one, 0, 2), append(&other, 0, 2)],
         cursors: vec![
             CursorWrite { needs_append: Some(0), ..cursor(&one, "g", 0) },
@@ -205,6 +207,7 @@ pub async fn dead_letters_are_written_only_with_their_cursors(rig: &Rig) {
         may_be_cached: false,
         is_direct: false,
         until_us: None,
+        shelves: Vec::new(),
         appends: Vec::new(),
         cursors: vec![
             cursor(&partition, "made", 1),
@@ -259,6 +262,7 @@ pub async fn a_thousand_partitions_in_one_batch(rig: &Rig) {
             may_be_cached: false,
             is_direct: false,
             until_us: None,
+            shelves: Vec::new(),
             appends: partitions.iter().map(|partition| append(partition, base, base + 1)).collect(),
             cursors: partitions
                 .iter()

@@ -15,6 +15,7 @@ pub mod messages;
 pub mod quota;
 pub mod read;
 pub mod retain;
+pub mod shelves;
 pub mod spans;
 pub mod starts;
 pub mod timers;

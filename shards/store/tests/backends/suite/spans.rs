@@ -41,7 +41,7 @@ use super::{
 use crate::rig::{self, Rig, TENANT, cursor, id};
 
 const LEASE: LeaseId = Uuid([7; 16]);
-const NEVER_US: i64 = i64::MAX / 2;
+pub const NEVER_US: i64 = i64::MAX / 2;
 const LIVE: Hold = Hold::Leased(Lease { id: LEASE, until_us: NEVER_US, length_us: None });
 const EXPIRED: Hold = Hold::Leased(Lease { id: LEASE, until_us: 1, length_us: None });
 const RUN_LEASE: LeaseWrite = LeaseWrite { id: LEASE, floor_us: NEVER_US, for_us: 0, length_us: None };
@@ -93,7 +93,7 @@ async fn depth(rig: &Rig, group: Option<&str>) -> u64 {
 }
 
 /// The position of the group `g` in the only partition, which the survey and the depth have to agree with.
-async fn position(rig: &Rig) -> GroupPosition {
+pub async fn position(rig: &Rig) -> GroupPosition {
     let page = PositionsPage { tenant: TENANT, group: Some("g".into()), after: Default::default(), limit: 10 };
     let row = rig.query(ListPositions { page }).await.rows.remove(0);
     let (mut backlog, found) = (Backlog::default(), rig.query(SurveyPartitions { page: first_page(10, &[]) }).await);

@@ -31,11 +31,13 @@ pub(crate) struct SharedAcks {
     /// The leases of messages that have failed. The published clients skip the rest of such a batch.
     released: Vec<LeaseId>,
     renewed: Option<Lease>,
+    /// Whether the results only hold if no other broker has changed the shelf.
+    needs_write: bool,
 }
 
 impl SharedAcks {
     pub(crate) fn changes_nothing(&self) -> bool {
-        self.settled.is_empty()
+        self.settled.is_empty() && !self.needs_write
     }
 
     pub(crate) fn drop_changes(&mut self) {
@@ -134,11 +136,17 @@ impl<F: Feature> Core<F> {
         let own = ledger.spans().iter().filter(|span| may_settle(span, group.lease, origin, expired_by_us));
         let own: Vec<_> = own.copied().collect();
         let targets = self.search_spans(key, (acks, group), cursor, &own, &ledger)?;
+        let found =
+            targets.iter().filter_map(|target| if let AckTarget::InRun(at) = target { Some(*at) } else { None });
+        // Neither a lease nor a transaction has a claim on a shelved message, and they are refused whether it is done or not.
+        let may_be_judged = matches!(origin, AckOrigin::Request) && (group.lease.is_none() || !own.is_empty());
+        let needs_write =
+            may_be_judged && self.unshelve(key, (cursor.group, cursor.partition), &ledger, found.collect())?;
         let named = self.judge_targets((acks, group), targets, cursor, (&own, &ledger), origin);
 
         let named_acks = || group.items.iter().map(|&item| &acks[item]).zip(named.iter().copied());
         let (letters, results, settled, released) = Default::default();
-        let mut decided = SharedAcks { cursor, letters, results, settled, released, renewed: None };
+        let mut decided = SharedAcks { cursor, letters, results, settled, released, renewed: None, needs_write };
         let mut dead = Vec::new();
         for (offset, ack) in verdicts(named_acks()) {
             let span = ledger.span_at(offset).expect("the ack may settle it");

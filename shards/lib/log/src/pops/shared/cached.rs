@@ -1,6 +1,11 @@
 //! The spans of a group's cached cursors, and when they make a partition a candidate.
 
-use queen_model::spans::{Spans, UNFINISHED_MAX};
+use std::sync::Arc;
+
+use queen_model::spans::{
+    Spans,
+    shelf::{ShelfPage, ShelfRead},
+};
 
 use crate::{
     PartitionSlot,
@@ -17,9 +22,16 @@ const REREAD_BYTES_MAX: usize = 4096;
 #[derive(Debug, Default)]
 pub(crate) struct CachedSpans {
     spans: HashMap<PartitionSlot, Spans>,
+    pages: HashMap<PartitionSlot, Arc<CachedPage>>,
     bytes: usize,
+    /// How many of the spans are full.
+    full: usize,
     last_consumer: Consumer,
+    has_shelves: bool,
 }
+
+/// A page of a shelf, which is kept until that changes.
+pub(crate) type CachedPage = (Arc<ShelfRead>, ShelfPage);
 
 /// How a consumer takes new messages.
 #[derive(Clone, Copy, Debug, Default)]
@@ -46,10 +58,34 @@ impl CachedSpans {
         if self.bytes + spans.bytes() == 0 {
             return;
         }
-        self.bytes += spans.bytes();
+        if self.pages.get(&partition).is_some_and(|page| Some(page.0.shelf) != spans.shelf()) {
+            self.bytes -= self.pages.remove(&partition).map_or(0, |old| size_of_val(&old.1.messages[..]));
+        }
+        (self.bytes, self.full) = (self.bytes + spans.bytes(), self.full + usize::from(spans.is_full()));
         let old = if spans.is_none() { self.spans.remove(&partition) } else { self.spans.insert(partition, spans) };
-        self.bytes -= old.map_or(0, |old| old.bytes());
+        let old = old.unwrap_or_default();
+        (self.bytes, self.full) = (self.bytes - old.bytes(), self.full - usize::from(old.is_full()));
         shrink::map(&mut self.spans);
+    }
+
+    pub(crate) fn has_full(&self) -> bool {
+        self.full > 0
+    }
+
+    pub(crate) fn page(&self, partition: PartitionSlot) -> Option<&Arc<CachedPage>> {
+        self.pages.get(&partition)
+    }
+
+    /// Keeps a page, unless its shelf has changed or has one already.
+    pub(crate) fn set_page(&mut self, partition: PartitionSlot, page: CachedPage) {
+        if self.get(partition).shelf() == Some(page.0.shelf) && !self.pages.contains_key(&partition) {
+            self.bytes += size_of_val(&page.1.messages[..]);
+            self.pages.insert(partition, Arc::new(page));
+        }
+    }
+
+    pub(crate) fn enable_shelves(&mut self) {
+        self.has_shelves = true;
     }
 
     /// [Shortens](Spans::shortened) a cursor's leases. Returns whether that has changed any.
@@ -104,18 +140,25 @@ impl Group {
         if position.next < partition.log_start && removed.any(|span| span.hold.live_lease(now_us).is_none()) {
             return Availability::Now;
         }
+        // A full row makes room by shelving what has no lease.
+        let has_room =
+            !spans.is_full() || self.spans.has_shelves && spans.iter().any(|span| span.hold.lease_id().is_none());
+        let shelf = spans.shelf().filter(|_| has_room);
+        let shelf_us = shelf.map(|shelf| if shelf.first < partition.log_start { now_us } else { shelf.due_us });
         let first_new = position.run_end.max(partition.log_start);
         let new_us = if first_new >= partition.readable_end() && !partition.stale {
             None
-        } else if self.leases_messages(queue) && spans.unfinished() < Some(UNFINISHED_MAX) {
+        } else if self.leases_messages(queue) && has_room {
             Some(self.visible_us(first_new, partition, queue))
-        } else if position.next < partition.log_start {
+        } else if spans.iter().next().map_or(position.run_end.max(position.next), |first| first.from)
+            < partition.log_start
+        {
             // Removed messages stand in the way of new ones.
             Some(now_us)
         } else {
             queue.may_be_compacted().then(|| self.cursors[&key].recheck_delay_us)
         };
-        match new_us.into_iter().chain(spans.first_due_us()).min() {
+        match new_us.into_iter().chain(spans.first_due_us()).chain(shelf_us).min() {
             None => Availability::Nothing,
             Some(at_us) if at_us > now_us && spans.bytes() > REREAD_BYTES_MAX => Availability::Delayed(at_us),
             Some(at_us) if at_us > now_us => Availability::Later(at_us),

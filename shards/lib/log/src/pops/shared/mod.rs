@@ -8,5 +8,5 @@
 pub(crate) mod ack;
 pub(crate) mod cached;
 pub(crate) mod pick;
-mod retries;
+pub(crate) mod retries;
 pub(crate) mod write;

@@ -1,5 +1,7 @@
-//! Leases per message: a [seeded simulation](world) with its [model], [single rules](rules), and [many workers](load).
+//! Leases per message: a [seeded simulation](world) with its [model], [single rules](rules), [bad jobs](bad_jobs), and
+//! [many workers](load).
 
+mod bad_jobs;
 mod consumers;
 mod load;
 mod model;

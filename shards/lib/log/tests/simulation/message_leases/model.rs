@@ -172,9 +172,13 @@ impl Model {
             }
             let group = GROUPS.into_iter().find(|group| **group == *row.group).expect("a known group");
             let index = cluster.store.partitions[&row.partition].name.parse().expect("a number");
-            let had_no_spans =
-                self.rows.insert((group, index), row.clone()).is_none_or(|before| before.spans.is_none());
-            let (spans, step) = (Vec::from_iter(row.spans.iter()), self.step);
+            let before = self.rows.insert((group, index), row.clone()).map(|before| before.spans).unwrap_or_default();
+            let (had_no_spans, had_shelf) = (before.is_none(), before.shelf().is_some());
+            let (spans, step) = (cluster.store.shelves.spans_of(row), self.step);
+            let shelf = row.spans.shelf();
+            self.note_if(shelf.is_some(), "a message is shelved");
+            self.note_if(had_shelf && shelf.is_none() && row.version < 0, "a seek clears a shelf");
+            self.note_if(had_shelf && shelf.is_none() && row.version >= 0, "a shelf is emptied");
             if queen_testing::is_one_seed() {
                 println!(
                     "{step} at {}: {group} {index}: {}..{} {:?} {spans:?}",

@@ -22,10 +22,10 @@ use crate::{
     stale_options::configure,
 };
 
-const HOUR_MS: u32 = 3_600_000;
+pub(super) const HOUR_MS: u32 = 3_600_000;
 
 /// One broker with a store of its own, and two that share one. Each comes with its last broker.
-fn nodes(jobs: u64) -> [(Node, usize); 2] {
+pub(super) fn nodes(jobs: u64) -> [(Node, usize); 2] {
     [(with_jobs(Node::with_config(1, alone), jobs), 0), (with_jobs(Node::new(2), jobs), 1)]
 }
 
@@ -37,14 +37,14 @@ fn ack(node: &mut Node, broker: usize, acks: &[Ack]) -> Result<(), AckRefusal> {
 }
 
 /// Starts a pop that finds nothing.
-fn wait(node: &mut Node, broker: usize) -> u64 {
+pub(super) fn wait(node: &mut Node, broker: usize) -> u64 {
     let token = node.start(broker, Request::Pop(pop(1, HOUR_MS.into())));
     assert!(node.answer(token).is_none());
     token
 }
 
 /// What that pop gets within some seconds.
-fn within(node: &mut Node, token: u64, seconds: u64) -> Vec<u64> {
+pub(super) fn within(node: &mut Node, token: u64, seconds: u64) -> Vec<u64> {
     for _ in 0..seconds {
         node.now_us += SECOND_US;
         node.run_until_idle();
@@ -52,7 +52,7 @@ fn within(node: &mut Node, token: u64, seconds: u64) -> Vec<u64> {
     if let Some(Answer::Popped(popped)) = node.answer(token) { offsets(&popped) } else { Vec::new() }
 }
 
-fn purge(node: &mut Node, below: u64) {
+pub(super) fn purge(node: &mut Node, below: u64) {
     let (queue, starts) =
         (node.store.queue(TENANT, "q").expect("the queue").into(), vec![(cursor(node).partition, below)]);
     node.ask(0, Request::DeleteRecords(RecordDeletion { queue, starts }));
@@ -154,13 +154,15 @@ fn after_an_expiry_the_last_attempt_is_alone_so_that_only_the_culprit_is_given_u
         take(&mut node, 0, 10);
         push(&mut node, b"1", 2);
         node.now_us += SECOND_US;
-        for (expected, attempt) in [(&[0][..], 2), (&[1], 2), (&[2], 2), (&[3, 4], 1)] {
+        let mut deliveries = [(); 4].map(|()| {
             let popped = take(&mut node, last, 10);
-            assert_eq!((&offsets(&popped)[..], popped.runs[0].attempt(expected[0])), (expected, attempt));
-            if expected != [1] {
+            if offsets(&popped) != [1] {
                 assert_eq!(ack(&mut node, 0, &completions(&popped)), Ok(()));
             }
-        }
+            (offsets(&popped), popped.runs[0].attempt(offsets(&popped)[0]))
+        });
+        deliveries.sort();
+        assert_eq!(deliveries, [(vec![0], 2), (vec![1], 2), (vec![2], 2), (vec![3, 4], 1)]);
         node.now_us += SECOND_US;
         assert!(take(&mut node, last, 10).runs.is_empty());
         assert_eq!(

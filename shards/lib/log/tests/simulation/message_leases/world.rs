@@ -33,7 +33,7 @@ const STEPS: u64 = 10_000;
 const CONSUMERS: usize = 12;
 
 /// The number of different events that the model notes.
-const EVENTS: usize = 11;
+const EVENTS: usize = 14;
 
 #[derive(Debug)]
 struct Events(BTreeSet<&'static str>);
@@ -52,6 +52,8 @@ struct World {
     compactor: Option<(Compactor, u64)>,
     has_retention: bool,
     sets_clock: bool,
+    /// Whether brokers learn, one by one, that the store has the feature.
+    has_shelves: bool,
 }
 
 impl World {
@@ -83,6 +85,7 @@ impl World {
             compactor: compacts.then(Default::default),
             has_retention,
             sets_clock: seed % 13 % 4 == 3,
+            has_shelves: seed % 17 % 4 != 1,
         }
     }
 
@@ -109,6 +112,9 @@ impl World {
             }
             72 if self.sets_clock => {
                 cluster.store.set_clock(cluster.random.pick(&[-10_000_000, 10_000_000]), cluster.now_us)
+            }
+            90..95 if self.has_shelves => {
+                cluster.brokers[at].log.shelve_eagerly(cluster.random.pick(&[1, 1, 3]));
             }
             73..75 => cluster.now_us += 3 * SECOND_US,
             100..200 => cluster.now_us += cluster.random.below(if cluster.is_idle() { 300_000 } else { 60_000 }),

@@ -65,6 +65,7 @@ pub struct Store {
     /// How often a group was registered on a queue of this name.
     pub registrations: BTreeMap<(Arc<str>, Arc<str>), u64>,
     pub cursors: BTreeMap<Key, CursorRow>,
+    pub shelves: spans::Shelves,
     pub dead: Vec<DeadLetter>,
     pub removed_letters: BTreeSet<Uuid>,
     changed: BTreeMap<QueueId, i64>,
@@ -278,6 +279,7 @@ impl Store {
             Load::Receipt(tenant, receipt) => {
                 Loaded::Receipt(self.receipts.get(&(*tenant, *receipt)).is_some_and(|&until_us| until_us > now_us))
             }
+            Load::Shelf(read) => Loaded::Shelf(self.shelves.read(read)),
             Load::Cursor { partition, group } => {
                 Loaded::Cursor(self.cursors.get(&(*partition, Arc::clone(group))).map(spans::loaded))
             }
@@ -451,7 +453,7 @@ impl Store {
             let lease =
                 write.lease.map(|lease| Lease { id: lease.id, until_us: until_us(lease), length_us: lease.length_us });
             assert!(write.next <= write.run_end && write.run_end <= partition.next.max(write.next), "{write:?}");
-            spans::check(write);
+            let spans = spans::after(write, before);
             // The model in `message_leases` checks how spans change.
             if let Some(before) = before.filter(|before| before.spans.is_none() && write.spans.is_none()) {
                 let is_taken_back = before.lease.is_none() && lease.is_none() && write.consumed < before.consumed;
@@ -484,7 +486,7 @@ impl Store {
                 lease,
                 failures: write.failures,
                 consumed: write.consumed,
-                spans: write.spans.clone(),
+                spans,
             };
             if let Some(lease) = write.lease.filter(|lease| lease.for_us > 0) {
                 let end_us = self.true_us.saturating_add_signed(lease.for_us);
@@ -493,6 +495,13 @@ impl Store {
             }
             self.cursors.insert(key, row);
             cursors.push(true);
+        }
+        for (at, write) in batch.shelves.iter().filter(|(at, _)| cursors[*at]) {
+            let queen_model::store::CursorWrite { partition, group, .. } = &batch.cursors[*at];
+            self.shelves.write(&self.cursors[&(*partition, Arc::clone(group))], write);
+        }
+        if batch.shelf_rows() % 2 == 1 {
+            self.shelves.prune(self.cursors.values());
         }
         for (cursor, letter) in &batch.dead {
             if cursors[*cursor] {

@@ -122,13 +122,16 @@ fn add_shared_acks(core: &mut Core, writes: &mut Vec<AckWrite>, acks: SharedAcks
     acks.apply(&mut ledger);
     dead.extend(acks.letters);
     let write = AckWrite::new(acks.cursor, ledger.position(core.new_version()), None);
-    writes.push(AckWrite { spans: ledger.encode(&core.decoded), dead, ..write });
+    writes.push(AckWrite { spans: core.encode_spans((group, partition), &ledger), dead, ..write });
 }
 
 /// The write that changes nothing but a cursor's version.
 pub(super) fn guard_write(core: &mut Core, cursor: CursorRef) -> AckWrite {
     let after = Position { version: core.new_version(), ..cursor.position };
-    let spans = core.groups[cursor.group].spans.get(cursor.partition);
+    let mut spans = core.groups[cursor.group].spans.get(cursor.partition);
+    if !spans.is_none() {
+        spans = core.encode_spans((cursor.group, cursor.partition), &Ledger::of(&after, &spans, &core.decoded));
+    }
     AckWrite { spans, ..AckWrite::new(cursor, after, cursor.position.lease.map(kept)) }
 }
 
