@@ -8,6 +8,7 @@ from command import Cli
 from conftest import connect, eventually, eventually_async
 from job_site import GROUP, HOUR_MS, QUEUE, ack_of, names
 from kafka_node import new_name
+from limited_memory import at_once
 from message_leases import BOUND, WITHOUT_JOB_CONTROL, Parallel
 from own_client import running
 
@@ -119,9 +120,9 @@ def test_the_age_of_a_group_leaves_out_jobs_that_are_not_due(job_store, waiting)
 @pytest.mark.usefixtures("own_server")
 @pytest.mark.parametrize("ends_leases", [False, True])
 def test_a_job_beside_many_leases_takes_at_most_5_kb_of_wal(database, start_node, ends_leases, record_property):
-    jobs, count = Parallel(start_node("http", DATABASE_URL=database).url).create(), 200
+    jobs, count = Parallel(start_node("http", DATABASE_URL=database).url).create(), 120
     jobs.push_many(BOUND - 100 + count)
-    held = collections.deque(jobs.pop()[0] for _ in range(BOUND - 100))
+    held = collections.deque(job for own in at_once(19, lambda _: [jobs.pop()[0] for _ in range(100)]) for job in own)
     began = query(database, "SELECT pg_current_wal_insert_lsn()")
     for _ in range(count):
         held.append(jobs.pop()[0])

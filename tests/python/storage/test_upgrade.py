@@ -5,6 +5,7 @@ import json
 import os
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -13,7 +14,7 @@ from command import Cli
 from conftest import TIMEOUT_S, Broker, eventually
 from encrypted_queues import KEY, OLD_KEY, configure, messages
 from homes import find_home, workers
-from job_site import HOUR_MS, SWITCH, Jobs, names
+from job_site import HOUR_MS, SWITCH, Jobs, ack_of, names
 from kafka_batches import Record, batch
 from kafka_compaction import EAGER, read
 from kafka_configs import replace_configs
@@ -22,8 +23,9 @@ from kafka_retention import alter
 from kafka_shares import ACCEPT, LIMIT, REJECT, RELEASE, ShareGroup, Worker, acquired
 from kafka_transactions import Brokers, Producer
 from kafka_wire import TOPIC, ok
+from limited_memory import at_once
 from lock_clients import Api
-from message_leases import Parallel
+from message_leases import BOUND, Parallel
 from shared_partitions import compete_with_pushes, start_mesh
 from storage_site import Store, values
 from store_features import catch_up
@@ -470,6 +472,35 @@ def test_a_target_on_replies_waits_for_its_store_feature(older, start_node, stor
     assert status == 400 and "reply-sla" in refusal["error"]
     node.call("PUT", "system/features", {"enable": ["reply-sla"]})
     assert node.call("POST", "ephemeral/configure", body)["options"] == body["options"]
+
+
+@releases("LAST_RELEASE")
+def test_full_partitions_of_a_release_get_room_under_load_and_deliver_each_job_when_it_is_due(older, start_node, store):
+    node, due, done, partitions = start_node(program=older, **store), {}, [], ["0", "1"]
+    jobs = Parallel(node.url).create()
+    for partition in partitions:
+        jobs.push_many(BOUND + 10, partition)
+        held, began = jobs.pop(route=f"pop/queue/{jobs.queue}/partition/{partition}", batch=BOUND), time.monotonic()
+        delays_ms = [10_000 + 4 * job["data"] for job in held]
+        jobs.ack_batch([ack_of(job, "failed", retryAfterMs=delay_ms) for job, delay_ms in zip(held, delays_ms, strict=True)])
+        due |= {job["transactionId"]: (began + delay_ms / 1000) for job, delay_ms in zip(held, delays_ms, strict=True)}
+    node.restart(None)
+    jobs = Parallel(node.url)
+    assert jobs.pop() == []
+
+    def work(number):
+        if number == 0:
+            node.call("PUT", "system/features", {"enable": ["job-control"]})
+        while len(done) < len(partitions) * (BOUND + 10):
+            batch = jobs.pop(batch=50, wait="true", timeout=200)
+            done.extend((job["transactionId"], time.monotonic()) for job in batch)
+            if batch:
+                jobs.ack_all(batch)
+
+    at_once(4, work)
+    assert len(dict(done)) == len(done) and jobs.pending() == 0
+    assert not any(name in due for name, _ in done[:20]), "the healthy jobs come first"
+    assert all(at >= due[name] for name, at in done[20:])
 
 
 @releases("LAST_RELEASE")

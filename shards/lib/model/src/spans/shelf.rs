@@ -7,6 +7,9 @@ use std::sync::Arc;
 
 use crate::id::PartitionId;
 
+/// One step of pruning looks at this many shelves. They take turns.
+pub const PRUNED_SHELVES: u32 = 32;
+
 /// What a cursor knows of its shelf, which is never empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Shelf {

@@ -9,8 +9,11 @@ ALTER TABLE queen.cursor ALTER COLUMN span_changes SET STORAGE MAIN;
 CREATE TABLE queen.shelf (
     id int8 PRIMARY KEY,
     partition_id uuid NOT NULL,
-    group_name text COLLATE "C" NOT NULL
+    group_name text COLLATE "C" NOT NULL,
+    -- When pruning last found nothing to remove from it.
+    checked_us int8 NOT NULL DEFAULT 0
 );
+CREATE INDEX shelf_checked ON queen.shelf (checked_us);
 CREATE TABLE queen.shelved (
     shelf int8 NOT NULL,
     at_offset int8 NOT NULL,

@@ -3,7 +3,7 @@
 
 use queen_contracts::queries::Run;
 use queen_model::{
-    spans::shelf::{ShelfPage, ShelfRead, Shelved},
+    spans::shelf::{PRUNED_SHELVES, ShelfPage, ShelfRead, Shelved},
     store::Batch,
 };
 use queen_storage::facade::{CountShelved, ListShelved, ShelfCounts};
@@ -26,15 +26,15 @@ pub(crate) const WRITE: Sql = Sql {
         ")
         ), named AS (
             INSERT INTO queen.shelf (id, partition_id, group_name) SELECT shelf, partition_id, group_name FROM written
-            ON CONFLICT DO NOTHING
+            WHERE shelf = version ON CONFLICT DO NOTHING
         ), taken AS (
             DELETE FROM queen.shelved WHERE ctid = ANY(ARRAY(
                 SELECT (SELECT m.ctid FROM queen.shelved m WHERE m.shelf = t.shelf AND m.at_offset = t.at_offset)
-                FROM unnest($5, $6) AS t(shelf, at_offset) WHERE t.shelf IN (SELECT shelf FROM written)))
+                FROM unnest($5, $6) AS t(shelf, at_offset) WHERE (t.shelf IN (SELECT shelf FROM written)) IS TRUE))
         )
         INSERT INTO queen.shelved (shelf, at_offset, due_us, failures, expiries)
         SELECT * FROM unnest($7, $8, $9, $10, $11) AS p(shelf, at_offset, due_us, failures, expiries)
-        WHERE p.shelf IN (SELECT shelf FROM written)
+        WHERE (p.shelf IN (SELECT shelf FROM written)) IS TRUE
         ON CONFLICT (shelf, at_offset) DO UPDATE
         SET due_us = excluded.due_us, failures = excluded.failures, expiries = excluded.expiries"
     ),
@@ -113,31 +113,32 @@ const LIST: Sql = Sql {
     types: types![INT8, INT8, INT8],
 };
 
-/// Deletes up to `$1` rows that no longer count, and shelves without rows or cursor. Returns their number.
+/// Of the next `$2` shelves, deletes up to `$1` rows that no longer count, and those that no cursor names once they are empty.
+/// Returns whether it has found any.
 const PRUNE: Sql = Sql {
     text: concat!(
         "WITH shelves AS MATERIALIZED (
-            SELECT s.id, (SELECT CASE WHEN position(int8send(s.id) IN ",
+            SELECT *, (SELECT at_offset FROM queen.shelved WHERE shelf = s.id ORDER BY at_offset LIMIT 1) AS first FROM (
+                SELECT s.at, s.id, (SELECT CASE WHEN position(int8send(s.id) IN ",
         whole_spans!(),
         ") > 0 THEN c.next END FROM queen.cursor c WHERE ",
         newest_cursor!("s.partition_id", "s.group_name"),
-        ") AS next FROM queen.shelf s
+        ") AS next
+                FROM (SELECT ctid AS at, * FROM queen.shelf ORDER BY checked_us LIMIT $2 FOR UPDATE SKIP LOCKED) s OFFSET 0) s
         ), messages AS (
             DELETE FROM queen.shelved WHERE ctid = ANY(ARRAY(
                 SELECT m.ctid FROM shelves s CROSS JOIN LATERAL (
-                    SELECT ctid FROM queen.shelved WHERE shelf = s.id AND at_offset < coalesce(s.next, 9223372036854775807)
-                    ORDER BY at_offset LIMIT $1 FOR UPDATE SKIP LOCKED) m LIMIT $1))
-            RETURNING 1
+                    SELECT ctid FROM queen.shelved WHERE shelf = s.id AND at_offset >= s.first
+                    AND at_offset < coalesce(s.next, 9223372036854775807) ORDER BY at_offset LIMIT $1) m LIMIT $1))
         ), emptied AS (
-            DELETE FROM queen.shelf WHERE id = ANY(ARRAY(
-                SELECT s.id FROM shelves s WHERE s.next IS NULL
-                AND (SELECT at_offset FROM queen.shelved WHERE shelf = s.id ORDER BY at_offset LIMIT 1) IS NULL
-                ORDER BY s.id LIMIT $1))
-            RETURNING 1
+            DELETE FROM queen.shelf WHERE ctid = ANY(ARRAY(SELECT at FROM shelves WHERE next IS NULL AND first IS NULL))
+        ), checked AS (
+            UPDATE queen.shelf SET checked_us = (extract(epoch FROM now()) * 1000000)::int8
+            WHERE ctid = ANY(ARRAY(SELECT at FROM shelves WHERE next <= coalesce(first, next)))
         )
-        SELECT (SELECT count(*) FROM messages) + (SELECT count(*) FROM emptied)"
+        SELECT EXISTS (SELECT FROM shelves WHERE next IS NULL OR first < next)"
     ),
-    types: types![INT8],
+    types: types![INT8, INT8],
 };
 
 fn shelved(row: &Row) -> Result<Shelved, QueryError> {
@@ -174,5 +175,5 @@ impl Run<ListShelved> for Session {
 
 /// Removes rows that no longer count. Returns whether there may be more.
 pub(crate) async fn prune(session: &Session, limit: u32) -> Result<bool, QueryError> {
-    Ok(count(&session.query(&PRUNE, &[&i64::from(limit)]).await?[0], 0)? >= limit.into())
+    get(&session.query(&PRUNE, &[&i64::from(limit), &i64::from(PRUNED_SHELVES)]).await?[0], 0)
 }

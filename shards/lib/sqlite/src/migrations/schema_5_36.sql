@@ -8,8 +8,11 @@ ALTER TABLE cursor ADD COLUMN span_changes BLOB;
 CREATE TABLE shelf (
     id INTEGER PRIMARY KEY,
     partition_id BLOB NOT NULL,
-    group_name TEXT NOT NULL
+    group_name TEXT NOT NULL,
+    -- When pruning last found nothing to remove from it.
+    checked_us INTEGER NOT NULL DEFAULT 0
 ) STRICT;
+CREATE INDEX shelf_checked ON shelf (checked_us);
 CREATE TABLE shelved (
     shelf INTEGER NOT NULL,
     at_offset INTEGER NOT NULL,

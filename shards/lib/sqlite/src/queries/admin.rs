@@ -57,7 +57,7 @@ pub(crate) fn admin(connection: &Connection, admin: &Admin, appended_bytes: u64,
         Admin::Prune { limit } => {
             let more = keys::prune(connection, *limit, now_us)?
                 | large_spans::prune(connection, *limit)?
-                | super::shelves::prune(connection, *limit)?
+                | super::shelves::prune(connection, *limit, now_us)?
                 | traces::prune(connection, *limit, now_us)?
                 | kafka_transactions::prune(connection, *limit, now_us)?;
             Ok(AdminOutcome::Pruned { more })

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use queen_contracts::queries::Run;
 use queen_model::{
-    spans::shelf::{ShelfPage, ShelfRead, ShelfWrite, Shelved},
+    spans::shelf::{PRUNED_SHELVES, ShelfPage, ShelfRead, ShelfWrite, Shelved},
     store::CursorWrite,
 };
 use queen_storage::facade::{CountShelved, ListShelved, ShelfCounts};
@@ -87,23 +87,24 @@ impl Run<ListShelved> for File<'_> {
 }
 
 /// Removes rows that no longer count. Returns whether there may be more.
-pub(super) fn prune(connection: &Connection, limit: u32) -> Result<bool> {
+pub(super) fn prune(connection: &Connection, limit: u32, now_us: i64) -> Result<bool> {
     let sql = format!(
-        "SELECT id, next FROM (SELECT s.id, (SELECT c.next FROM cursor c WHERE c.partition_id = s.partition_id
-            AND c.group_name = s.group_name AND instr({WHOLE_SPANS}, unhex(format('%016x', s.id)))) AS next FROM shelf s) s
-        WHERE next IS NULL OR EXISTS (SELECT 1 FROM shelved m WHERE m.shelf = s.id AND m.at_offset < s.next) LIMIT ?1"
+        "SELECT s.id, (SELECT c.next FROM cursor c WHERE c.partition_id = s.partition_id AND c.group_name = s.group_name
+            AND instr({WHOLE_SPANS}, unhex(format('%016x', s.id))))
+        FROM shelf s ORDER BY s.checked_us LIMIT {PRUNED_SHELVES}"
     );
-    let mut left = limit as usize;
-    for (shelf, next) in connection.all(&sql, [limit], |row| <(i64, Option<i64>)>::try_from(row))? {
+    let (mut left, mut has_removed_shelf) = (limit as usize, false);
+    for (shelf, next) in connection.all(&sql, [], |row| <(i64, Option<i64>)>::try_from(row))? {
         let sql = "DELETE FROM shelved WHERE shelf = ?1 AND at_offset IN (
             SELECT at_offset FROM shelved WHERE shelf = ?1 AND at_offset < ?2 LIMIT ?3)";
         left -= connection.change(sql, [shelf, next.unwrap_or(i64::MAX), left as i64])?;
-        if left > 0 && next.is_none() {
-            left -= connection.change("DELETE FROM shelf WHERE id = ?1", [shelf])?;
-        }
         if left == 0 {
             return Ok(true);
         }
+        match next {
+            Some(_) => _ = connection.change("UPDATE shelf SET checked_us = ?2 WHERE id = ?1", [shelf, now_us])?,
+            None => has_removed_shelf |= connection.change("DELETE FROM shelf WHERE id = ?1", [shelf])? > 0,
+        }
     }
-    Ok(false)
+    Ok(has_removed_shelf)
 }

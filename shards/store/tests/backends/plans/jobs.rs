@@ -211,16 +211,11 @@ impl Subject<'_> {
             due_us: 1,
         };
         let message = |offset| Shelved { offset, due_us: 1, failures: 1, expiries: 0 };
-        for (expect, put, taken) in [(None, vec![message(0), message(1)], vec![]), (Some(1), vec![], vec![1])] {
+        for (is_new, put, taken) in [(true, vec![message(0), message(1)], vec![]), (false, vec![], vec![1])] {
             let cursors = self.each(|row| {
                 let spans = Spans::NONE.followed_by(&[], Some(shelf(row)));
-                CursorWrite {
-                    expect,
-                    version: 1 + expect.unwrap_or(0),
-                    run_end: 2,
-                    spans,
-                    ..cursor(row, "shelving", 0)
-                }
+                let (expect, version) = if is_new { (None, shelf(row).id) } else { (Some(shelf(row).id), 1) };
+                CursorWrite { expect, version, run_end: 2, spans, ..cursor(row, "shelving", 0) }
             });
             let writes = self.each(|row| ShelfWrite { shelf: shelf(row).id, put: put.clone(), taken: taken.clone() });
             let shelves = writes.into_iter().enumerate().collect();
@@ -240,6 +235,14 @@ impl Subject<'_> {
             };
             self.meter.load(5, Load::Shelf(read.into())).await;
         }
+        let change = GroupChange {
+            tenant: TENANT,
+            group,
+            queue: Some(Arc::clone(&self.name)),
+            action: GroupAction::Delete { registration: true },
+        };
+        self.meter.admin(self.width, Admin::Group(GroupStep { change, after: None, limit: 1 })).await;
+        self.meter.admin(100, Admin::Prune { limit: 100 }).await;
     }
 
     async fn letters(&self, letters: &[Uuid]) {

@@ -51,6 +51,7 @@ INSERT INTO queen.access_entry SELECT tenant, n, sha256(n::text::bytea), n % 2 =
 INSERT INTO queen.stream_query SELECT queue, queue, 'other', 'wide', 'h', 1 FROM other ON CONFLICT DO NOTHING;
 INSERT INTO queen.stream_state SELECT partition, md5('queue1')::uuid, 'k'::bytea, NULL::int8, us, 1, '1'::bytea FROM other
     UNION ALL SELECT md5('partition2')::uuid, queue, 'k', NULL, us, 1, '1' FROM other ON CONFLICT DO NOTHING;
+INSERT INTO queen.shelf SELECT n, partition, 'other', us * 2 FROM other ON CONFLICT DO NOTHING;
 INSERT INTO queen.shelved SELECT 0, n, us + n, 1, 0 FROM other ON CONFLICT DO NOTHING;
 -- Objects in any other state would keep the jobs from turning bodiesApart off.
 INSERT INTO queen.object SELECT 1000 + n, n, 'condemned', 1, 1, us FROM other ON CONFLICT DO NOTHING;

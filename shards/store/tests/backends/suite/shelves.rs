@@ -36,7 +36,7 @@ fn messages() -> Vec<Shelved> {
     }))
 }
 
-const SHELF: Shelf = Shelf { id: -7, revision: 1, messages: 10, first: 1, removed_end: 0, due_us: 81 };
+const SHELF: Shelf = Shelf { id: -7, revision: -7, messages: 10, first: 1, removed_end: 0, due_us: 81 };
 
 /// Writes the cursor of the group `g` with nothing but a shelf. Returns whether it had the version.
 async fn write(rig: &Rig, partition: &PartitionRow, expect: Option<i64>, shelf: Shelf, write: ShelfWrite) -> bool {
@@ -52,9 +52,7 @@ async fn shelve(rig: &Rig, partition: &PartitionRow) {
 }
 
 async fn prune(rig: &Rig) -> u64 {
-    for _ in 0..2 {
-        while rig.admin(Admin::Prune { limit: 3 }).await == (AdminOutcome::Pruned { more: true }) {}
-    }
+    while rig.admin(Admin::Prune { limit: 3 }).await == (AdminOutcome::Pruned { more: true }) {}
     rig.count("SELECT (SELECT count(*) FROM @shelved) + 100 * (SELECT count(*) FROM @shelf)")
 }
 
@@ -77,7 +75,7 @@ pub async fn a_shelf_changes_with_its_cursor_and_is_read_by_time_or_by_offset(ri
     assert_eq!(read(14, 9, &[]).await, (all[7..].into(), 7, None));
     assert_eq!(read(20, 9, &[]).await, (Vec::new(), 10, None));
     let taken = ShelfWrite { shelf: SHELF.id, put: Vec::new(), taken: vec![17, 19] };
-    for (expect, left) in [(5, 10), (1, 8)] {
+    for (expect, left) in [(5, 10), (SHELF.id, 8)] {
         let shelf = Shelf { revision: 2, messages: 8, due_us: 85, ..SHELF };
         assert_eq!(write(rig, &partition, Some(expect), shelf, taken.clone()).await, left == 8);
         assert_eq!(prune(rig).await, 100 + left);
@@ -113,7 +111,10 @@ pub async fn rows_are_pruned_once_their_cursor_has_passed_them_or_has_lost_its_s
         let partition = rig.partition(queue).await;
         shelve(rig, &partition).await;
         let passed = Shelf { revision: 2, messages: 6, first: 9, removed_end: 8, ..SHELF };
-        assert!(write(rig, &partition, Some(1), passed, ShelfWrite { shelf: SHELF.id, ..ShelfWrite::default() }).await);
+        assert!(
+            write(rig, &partition, Some(SHELF.id), passed, ShelfWrite { shelf: SHELF.id, ..ShelfWrite::default() })
+                .await
+        );
         assert_eq!(prune(rig).await, 106);
         match action {
             Some(action) => drop(change(rig, queue, action).await),
