@@ -74,7 +74,11 @@ impl KeptCalls {
         identity: Option<&Rc<Identity>>,
         shard: &Shard,
     ) -> Box<CallsOfCaller> {
-        let own = self.take().filter(|calls| calls.tenant == tenant && calls.identity.as_ref() == identity);
+        let is_own = |calls: &CallsOfCaller| match (identity, &calls.identity) {
+            (Some(new), Some(old)) => new.renews(old),
+            (new, old) => new.is_none() && old.is_none(),
+        };
+        let own = self.take().filter(|calls| calls.tenant == tenant && is_own(calls));
         own.unwrap_or_else(|| {
             Box::new(CallsOfCaller { open: OpenCalls::new(shard), tenant, identity: identity.cloned() })
         })

@@ -50,6 +50,13 @@ impl Identity {
         Self { roles, subject: subject.map(Into::into), tenant: TenantClaim::Absent, expires_s: None, proof: None }
     }
 
+    /// Whether it is this one, or has a newer token or key of the same bearer with the same rights.
+    #[must_use]
+    pub fn renews(&self, other: &Self) -> bool {
+        let bearer = |it: &Self| (it.roles, it.tenant, it.proof.as_ref().map(|proof| (proof.tenant, proof.user_id)));
+        self == other || self.subject.is_some() && self.subject == other.subject && bearer(self) == bearer(other)
+    }
+
     /// Whether it is an admin for all tenants.
     #[must_use]
     pub fn is_operator(&self) -> bool {
