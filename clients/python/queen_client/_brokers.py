@@ -22,20 +22,26 @@ BACKOFF_FIRST_S, BACKOFF_MAX_S = 0.05, 1
 
 
 class Brokers:
-    def __init__(self, addresses: list[Address], timeout_s: float) -> None:
-        self.timeout_s = timeout_s
+    def __init__(self, addresses: list[Address], timeout_s: float, on_change: Callable[[str, str], object] | None) -> None:
+        self.timeout_s, self.token, self._on_change = timeout_s, addresses[0].token, on_change
         self.connect_s = min(CONNECT_MAX_S, timeout_s * ATTEMPT_SHARE)
         self.current = addresses[0]
         self.is_closed = False
         self._addresses = addresses
         # One for the client, so that calls which have failed together share their next attempt.
         self._jitter = random.uniform(0.5, 1)
+        self.reset()
+
+    def reset(self) -> None:
+        """Forgets what belongs to an event loop, without touching it: after a fork, the parent still uses its connections."""
         self._connections: set[Connection] = set()
         self._idle: list[Connection] = []
         self._watching: asyncio.Task[None] | None = None
+        self.token.reset()
 
     async def connect(self, address: Address, within_s: float = math.inf) -> Connection:
         if not self.is_closed:
+            await self.token.fetch()
             connection = Connection(address, self._connections)
             await connection.open(min(self.connect_s, within_s))
             if not self.is_closed:
@@ -46,6 +52,9 @@ class Brokers:
     def fail_over(self, failed: Address) -> None:
         if failed is self.current:
             self.current = self._addresses[(self._addresses.index(failed) + 1) % len(self._addresses)]
+            if self._on_change and self.current is not failed:
+                # The loop logs what it raises.
+                asyncio.get_running_loop().call_soon(self._on_change, failed.url, self.current.url)
 
     def watch(self) -> None:
         """Looks out for silence while requests wait. Behind a single URL, there is nowhere else to go."""
@@ -94,16 +103,24 @@ class Brokers:
         spent_s: float = 0,
         stop: asyncio.Event | None = None,
         is_movable: bool = False,
+        is_retried: bool = True,
+        earlier: Error | None = None,
+        method: bytes = b"",
     ) -> T:
         """Sends a request that the broker may hold for `wait_s`. It is retried until its timeout, or until `stop`.
 
         One that is movable does not wait for a silent broker. That also goes for a pop that waits and can be repeated.
+        `earlier` is the error of an attempt that the caller has made.
         """
-        is_movable = is_movable or (is_repeatable and wait_s > 0)
+        is_pop = body is None and not method
+        is_movable = is_movable or (is_repeatable and is_pop and wait_s > 0)
         now, timeout_s = monotonic(), timeout_s or self.timeout_s
         wait_end, deadline = now + wait_s, now + wait_s + timeout_s - spent_s
-        failures, doubt = 0, None
+        failures, has_renewed, token = 0, False, b""
+        doubt = earlier if earlier and is_outage(earlier) and not is_unserved(earlier) else None
         while True:
+            if now >= deadline:
+                raise doubt or earlier or Error("unreachable", "no connection took the request before its timeout")
             address, connection = self.current, self._take_idle(now)
             try:
                 if not connection:
@@ -113,28 +130,33 @@ class Brokers:
                 if is_movable:
                     self.watch()
                 query = b""
-                # A GET is a pop, whose attempts share one wait.
-                if body is None and (wait_s := max(0, wait_end - now)):
+                # The attempts of a pop share one wait.
+                if is_pop and (wait_s := max(0, wait_end - now)):
                     query = b"&wait=true&timeout=%d" % max(1, round(wait_s * 1000))
                 silent_at = now + wait_s + min(timeout_s * ATTEMPT_SHARE, deadline - now)
-                return await connection.ask(target + query, body, read, silent_at)
-            except Error as error:
+                token = self.token.header
+                return await connection.ask(target + query, body, read, silent_at, method=method)
+            except Error as failure:
+                error: Error | None = failure
+            finally:
+                if connection:
+                    self._release(connection)
+            if error and error.status == 401:
+                error, has_renewed = await self.token.renew(token, error, not has_renewed), True
+            if error:
                 if not is_unserved(error):
                     if not is_outage(error):
-                        raise
+                        raise error
                     doubt = error
                 if not is_about_owner(error):
                     self.fail_over(address)
                 failures += 1
                 pause_s = self.backoff_s(failures, error)
                 is_late = monotonic() + pause_s >= deadline or (pause_s and stop and stop.is_set())
-                if is_late or (doubt and not is_repeatable):
+                if is_late or not is_retried or (doubt and not is_repeatable):
                     # After an attempt with an unknown outcome, the error must not say that nothing was sent.
                     raise doubt or error
-            finally:
-                if connection:
-                    self._release(connection)
-            await asyncio.sleep(pause_s)
+                await asyncio.sleep(pause_s)
             now = monotonic()
 
     def close(self) -> None:

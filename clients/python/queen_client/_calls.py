@@ -8,7 +8,7 @@ import asyncio
 import copy
 import itertools
 import math
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from functools import partial
 from time import monotonic
 from typing import Any
@@ -25,6 +25,8 @@ ROUTE = b"ephemeral/requests"
 EMPTY_BATCH = b'{"requests":[],"pipelined":true}'
 OPEN_CALLS_MAX = 10_000
 CHANNELS_MAX = 256
+# Beyond that, only calls to queues with few open batches get a channel. So a service that is down does not stop calls to the others.
+SPARE_CHANNELS_MAX, BATCHES_OF_QUEUE_MAX = 768, 8
 # A larger call has a channel to itself, because the broker closes the connection of a body above its limit.
 BATCH_BYTES_MAX = 60_000
 # The broker ends a call at its timeout. If it has not done so this much later, it counts as silent.
@@ -81,7 +83,7 @@ class Channel:
 
     def send(self, calls: dict[int, Call], items: list[bytes]) -> None:
         body = b'{"requests":[%b],"pipelined":true}' if self._is_pipelined else b'{"requests":[%b]}'
-        self.connection.send(ROUTE, body % b",".join(items), partial(self._on_response, tuple(calls)))
+        self._post(body % b",".join(items), tuple(calls))
         self.open.update(calls)
 
     def cancel(self, number: int) -> None:
@@ -101,7 +103,7 @@ class Channel:
         self._close_if_abandoned()
         if self._is_pipelined and not self.connection.error:
             body = encode({"requests": [], "cancel": numbers, "pipelined": True})
-            self.connection.send(ROUTE, body, partial(self._on_response, ()))
+            self._post(body, ())
 
     def _close_if_abandoned(self) -> None:
         must_close = self._is_draining or (self.open and not self._is_pipelined)
@@ -124,16 +126,31 @@ class Channel:
                 self._on_refusal([call], line.as_error())
         self._pool.lines_arrived(replies)
 
-    def _on_response(self, numbers: tuple[int, ...], response: bytes | Error) -> None:
+    def _on_response(self, numbers: tuple[int, ...], token: bytes, response: bytes | Error) -> None:
         connection = self.connection
         if isinstance(response, Error):
             self._on_refusal([self.open.pop(number) for number in numbers if number in self.open], response)
         if self.open and not connection.awaited and not connection.error:
-            if numbers and self._is_pipelined:
+            if self._is_pipelined and isinstance(response, Error) and response.status == 401:
+                self._resuming = asyncio.create_task(self._resume(token, response, is_first=bool(numbers)))
+            elif numbers and self._is_pipelined:
                 # The calls of earlier batches need a response to arrive in.
-                connection.send(ROUTE, EMPTY_BATCH, partial(self._on_response, ()))
+                self._post(EMPTY_BATCH, ())
             else:
                 connection.close()
+
+    async def _resume(self, refused: bytes, error: Error, is_first: bool) -> None:
+        """Gives the open calls a response to arrive in, once there is a valid token."""
+        failure = await self._pool.brokers.token.renew(refused, error, is_first=True)
+        if failure and failure.status == 401:
+            return self.connection.close(failure)
+        if failure or not is_first:
+            await asyncio.sleep(SWEEP_S)
+        if self.open and not self.connection.awaited and not self.connection.error:
+            self._post(EMPTY_BATCH, ())
+
+    def _post(self, body: bytes, numbers: tuple[int, ...]) -> None:
+        self.connection.send(ROUTE, body, partial(self._on_response, numbers, self._pool.brokers.token.header))
 
     def _on_refusal(self, calls: list[Call], error: Error) -> None:
         # A call's own timeout is not the broker's fault, and neither is a close after a cancellation.
@@ -211,6 +228,8 @@ class Pool:
         now, room = monotonic(), OPEN_CALLS_MAX
         for channel in self.channels:
             room -= len(channel.open)
+        if len(self.channels) >= CHANNELS_MAX and not (room := min(room, self._bring_forward())):
+            return
         for channel in self.channels:
             if channel.takes_calls(self.brokers.current, now):
                 if room and channel.connection.is_writable:
@@ -221,8 +240,19 @@ class Pool:
                 # It leads to a broker that is no longer in use.
                 if not channel.open:
                     channel.connection.close()
-            if len(self.channels) < CHANNELS_MAX:
+            if len(self.channels) < CHANNELS_MAX + SPARE_CHANNELS_MAX:
                 self._connecting = self._loop.create_task(self._connect())
+
+    def _bring_forward(self) -> int:
+        """Moves the calls that may have a channel to the front of the queue, and returns their number."""
+        busy = [{call.request.queue for call in channel.open.values()} for channel in self.channels if channel.open]
+        if len(busy) < CHANNELS_MAX:
+            return len(self.queued)
+        batches = Counter(queue for queues in busy for queue in queues)
+        numbers = [number for number, call in self.queued.items() if batches[call.request.queue] < BATCHES_OF_QUEUE_MAX]
+        for number in reversed(numbers):
+            self.queued.move_to_end(number, last=False)
+        return len(numbers)
 
     def _send_batch(self, channel: Channel, room: int, now: float) -> None:
         """Payloads are encoded only here, so a queued call holds no copy of its own."""
@@ -269,7 +299,8 @@ class Pool:
             else:
                 self._proxied_until[address] = monotonic() + PROBE_AGAIN_S
         except Error as error:
-            self.brokers.fail_over(address)
+            if error.status != 401 and not is_about_owner(error):
+                self.brokers.fail_over(address)
             # No call was sent, so no outcome is in doubt.
             is_doubt = is_outage(error) and not is_unserved(error)
             self._fail_queued(Error("unreachable", error.message) if is_doubt else error)
@@ -325,7 +356,9 @@ class Caller:
     async def call(self, request: Request, timeout_s: float) -> Any:
         request.id = next(self._numbers)
         pool, deadline, failures = self._small, monotonic() + timeout_s, 0
+        token, has_renewed = self._brokers.token, False
         while not self._brokers.is_closed:
+            header = token.header
             try:
                 return await pool.start(request, deadline)
             except asyncio.CancelledError:
@@ -333,12 +366,16 @@ class Caller:
                 raise
             except LargeCall:
                 pool = self._large
-            except Error as error:
-                failures += 1
-                pause_s = self._brokers.backoff_s(failures, error)
-                if not is_unserved(error) or monotonic() + pause_s >= deadline:
-                    raise
-                await asyncio.sleep(pause_s)
+            except Error as failure:
+                error: Error | None = failure
+                if failure.status == 401 and failure._is_response:
+                    error, has_renewed = await token.renew(header, failure, not has_renewed), True
+                if error:
+                    failures += 1
+                    pause_s = self._brokers.backoff_s(failures, error)
+                    if not is_unserved(error) or monotonic() + pause_s >= deadline:
+                        raise error from None
+                    await asyncio.sleep(pause_s)
         raise closed()
 
     async def close(self) -> None:

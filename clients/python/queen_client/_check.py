@@ -24,7 +24,7 @@ def lease(value: float) -> int:
     return math.ceil(seconds("lease", value, 1, math.inf))
 
 
-def count(name: str, value: int) -> int:
-    if not (isinstance(value, int) and 1 <= value <= BATCH_MAX):
-        raise ValueError(f"`{name}` must be an integer from 1 to {BATCH_MAX}, not {value!r}")
+def count(name: str, value: int, most: int = BATCH_MAX) -> int:
+    if not (isinstance(value, int) and 1 <= value <= most):
+        raise ValueError(f"`{name}` must be an integer from 1 to {most}, not {value!r}")
     return value

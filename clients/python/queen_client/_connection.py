@@ -1,11 +1,14 @@
 """One HTTP/1.1 connection. It writes requests, also pipelined ones, and gives each response to its callback."""
 
 import asyncio
+import ipaddress
 import math
 import selectors
+import socket
 import ssl
 from collections import deque
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from time import monotonic
 from typing import TypeVar, cast
 from urllib.parse import quote, unquote, urlsplit
@@ -13,6 +16,7 @@ from urllib.parse import quote, unquote, urlsplit
 import httptools
 
 from ._error import Error, log
+from ._token import Token
 from ._wire import refusal
 
 T = TypeVar("T")
@@ -28,7 +32,7 @@ IDLE_UNCHECKED_S = 0.02
 class Address:
     """Where a broker is, and the headers of all requests to it."""
 
-    def __init__(self, url: str, token: str | None, tls: ssl.SSLContext | None) -> None:
+    def __init__(self, url: str, token: Token, tls: ssl.SSLContext | None) -> None:
         parts = urlsplit(url)
         if "@" in parts.netloc or parts.query or parts.fragment:
             raise ValueError("a broker's URL has no user, query or fragment")
@@ -45,12 +49,22 @@ class Address:
         self.reads = 0
         self.tls = (tls or ssl.create_default_context()) if parts.scheme == "https" else None
         self.port = parts.port or (443 if self.tls else 80)
-        self.prefix = prefix.encode() + b"/api/v1/"
+        self.root, self.prefix = prefix.encode(), prefix.encode() + b"/api/v1/"
         self.headers = b"host: %b\r\n" % (parts.netloc or "localhost").encode("idna")
-        if token is not None:
-            if not (token and token.isascii() and token.isprintable()):
-                raise ValueError("`token` is empty, or has a line break or another character that no header may have")
-            self.headers += b"authorization: Bearer %b\r\n" % token.encode()
+        self.token = token
+
+
+async def _look_up(host: str) -> list[str]:
+    """Takes a thread of its own. Those of the event loop may all be busy with handlers."""
+    try:
+        return [str(ipaddress.ip_address(host))]
+    except ValueError:
+        thread = ThreadPoolExecutor(1, "queen-client-dns")
+    try:
+        found = await asyncio.wrap_future(thread.submit(socket.getaddrinfo, host, None, type=socket.SOCK_STREAM))
+    finally:
+        thread.shutdown(wait=False)
+    return list(dict.fromkeys(str(entry[4][0]) for entry in found))
 
 
 class Connection(asyncio.BufferedProtocol):
@@ -91,26 +105,42 @@ class Connection(asyncio.BufferedProtocol):
                 if address.path:
                     await self._loop.create_unix_connection(lambda: self, address.path)
                 else:
-                    await self._loop.create_connection(lambda: self, address.host, address.port, ssl=address.tls)
+                    await self._connect_to_any(await _look_up(address.host))
         except OSError as cause:
             is_tls = isinstance(cause, ssl.SSLError) and not isinstance(cause, ssl.SSLEOFError)
             raise Error("tls" if is_tls else "unreachable", f"{address.url}: {str(cause) or repr(cause)}") from cause
         if self.error:
             raise Error("unreachable", self.error.message)
 
-    def send(self, target: bytes, body: bytes | None, done: Callable[[bytes | Error], None], copies: int = 1) -> None:
-        """Writes a POST, or a GET if there is no body."""
+    async def _connect_to_any(self, hosts: list[str]) -> None:
         address = self.address
+        name = address.host if address.tls else None
+        for host in hosts:
+            try:
+                await self._loop.create_connection(lambda: self, host, address.port, ssl=address.tls, server_hostname=name)
+                return
+            except OSError as cause:
+                if host == hosts[-1] or isinstance(cause, ssl.SSLError):
+                    raise
+
+    def send(
+        self, target: bytes, body: bytes | None, done: Callable[[bytes | Error], None], copies: int = 1, method: bytes = b""
+    ) -> None:
+        """Writes a request, by default a POST, or a GET if there is no body. A relative target lies below /api/v1."""
+        address = self.address
+        prefix = address.root if target.startswith(b"/") else address.prefix
+        start = b"%b %b%b HTTP/1.1\r\n%b%b" % (
+            method or (b"GET" if body is None else b"POST"), prefix, target, address.headers, address.token.header
+        )
         if body is None:
-            request = b"GET %b%b HTTP/1.1\r\n%b\r\n" % (address.prefix, target, address.headers)
+            request = start + b"\r\n"
         else:
-            head = b"POST %b%b HTTP/1.1\r\n%bcontent-type: application/json\r\ncontent-length: %d\r\n\r\n%b"
-            request = head % (address.prefix, target, address.headers, len(body), body)
+            request = b"%bcontent-type: application/json\r\ncontent-length: %d\r\n\r\n%b" % (start, len(body), body)
         self.awaited += (done,) * copies
         self._transport.write(request * copies)
 
     def ask(
-        self, target: bytes, body: bytes | None, read: Callable[[bytes], T], deadline: float, copies: int = 1
+        self, target: bytes, body: bytes | None, read: Callable[[bytes], T], deadline: float, copies: int = 1, method: bytes = b""
     ) -> asyncio.Future[T]:
         """Sends a request. `read` gets the first response a turn of the loop before the caller wakes up."""
         future: asyncio.Future[T] = self._loop.create_future()
@@ -129,7 +159,7 @@ class Connection(asyncio.BufferedProtocol):
             except (LookupError, TypeError, AttributeError) as cause:
                 future.set_exception(Error("bad_response", f"{self.address.url} has sent unexpected JSON: {cause!r}"))
 
-        self.send(target, body, done, copies)
+        self.send(target, body, done, copies, method)
         self._deadline = deadline
         # A timer costs as much as a request, so one that is due earlier stays.
         if deadline < self._timer_at:
@@ -236,6 +266,8 @@ class Connection(asyncio.BufferedProtocol):
             return
         if not self.awaited:
             return self.close()
+        if status < 300:
+            self.address.token.has_worked = True
         self.awaited.popleft()(body if status < 300 else refusal(status, body, retry_after))
         if not self._parser.should_keep_alive():
             self.close(unanswered=Error("unreachable", f"{self.address.url} has closed before it read the request"))

@@ -15,6 +15,8 @@ class Error(Exception):
     reason: str | None = None
     # Whether a request that the broker could not forward has certainly not arrived.
     _is_not_sent = False
+    # Whether it is the status of a whole response. That of a single call may come after a worker has run it.
+    _is_response = False
 
     def __init__(self, code: str, message: str, status: int | None = None, retry_after: float | None = None) -> None:
         super().__init__(code, message, status, retry_after)
@@ -50,19 +52,25 @@ def is_unserved(error: Error) -> bool:
         "overloaded",
         "ephemeral_unavailable",
         "auth_unavailable",
+        "token_unavailable",
     )
 
 
 def is_outage(error: Error) -> bool:
     """Whether the broker or the way to it has failed. The request may have had its effect."""
-    return error.code in ("unreachable", "connection_lost", "timeout") or (error.status or 0) >= 500
+    return error.code in ("unreachable", "connection_lost", "timeout", "token_unavailable") or (error.status or 0) >= 500
 
 
 def is_about_owner(error: Error) -> bool:
-    """Whether the broker works, and another one has failed it. The client's next broker might be that one."""
-    return error.code in ("ephemeral_forward_failed", "owner_moved")
+    """Whether the broker works, and something else has failed it. That might be the client's next broker."""
+    return error.code in ("ephemeral_forward_failed", "owner_moved", "token_unavailable")
 
 
 def is_about_body(error: Error) -> bool:
     """Whether a single item may be why a whole batch was refused."""
     return error.status in (400, 403, 413)
+
+
+def is_about_item(error: Error) -> bool:
+    """The same for durable pushes, some of which may fit into a queue or a quota."""
+    return error.status in (400, 403, 404, 409, 413, 429)

@@ -4,29 +4,61 @@ import asyncio
 import math
 import os
 import time
-import uuid
-from collections.abc import Callable, Mapping
-from typing import Any
-from urllib.parse import quote, urlencode
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, TypeVar
 
 from . import _check as check
+from ._bodies import ack_of, given, item_of, segment, target_of, timer_of
 from ._brokers import Brokers
-from ._error import Error, log
-from ._message import Message
+from ._error import Error
+from ._message import Message, Push
+from ._pushes import Pusher
 from ._wire import ANY, decode, encode
 
-# Pushes and acks in flight. Pops do not count, because they may wait for these, and neither do renewals.
+T = TypeVar("T")
+
+# Requests in flight that have a connection each. Pops do not count, because they may wait for these, and neither do renewals.
 POSTS_MAX = 64
-ERROR_CHARACTERS_MAX = 2000
-# A warning about a push is logged once for each queue. Beyond this many queues, all are forgotten.
-WARNED_QUEUES_MAX = 1000
+TIMERS_MAX = 256
+
+
+class Process:
+    """`os.getpid` would be a system call for each operation."""
+
+    id = os.getpid()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=lambda: setattr(Process, "id", os.getpid()))
 
 
 class Queues:
-    def __init__(self, brokers: Brokers) -> None:
-        self._brokers = brokers
+    def __init__(self, brokers: Brokers, headers: Callable[[], Mapping[str, str] | None] | None) -> None:
+        self._brokers, self._headers_hook = brokers, headers
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._pid = Process.id
+        self._reset()
+
+    def _reset(self) -> None:
+        self._brokers.reset()
         self._posts = asyncio.Semaphore(POSTS_MAX)
-        self._warned_queues: set[str] = set()
+        self._pusher = Pusher(self._brokers)
+
+    def _bound(self) -> Brokers:
+        """Each operation begins here. In a new event loop or process, the client starts afresh."""
+        loop = asyncio.get_running_loop()
+        if loop is not self._loop or self._pid != Process.id:
+            if loop is self._loop:
+                raise RuntimeError("a forked process needs an event loop of its own, as from `asyncio.run`")
+            if self._loop and self._pid == Process.id and self._loop.is_running():
+                raise RuntimeError("the client is in use in the event loop of another thread")
+            if self._loop:
+                self._reset()
+            self._loop, self._pid = loop, Process.id
+        return self._brokers
+
+    def _headers(self, own: Mapping[str, str] | None) -> dict[str, str] | None:
+        return check.headers({**(self._headers_hook() or {}), **(own or {})} if self._headers_hook else own)
 
     async def push(
         self,
@@ -36,15 +68,39 @@ class Queues:
         partition: str | None = None,
         headers: Mapping[str, str] | None = None,
         transaction_id: str | None = None,
+        delay: float | None = None,
     ) -> str:
-        """Stores a message in a durable queue. Returns its transaction id, by which the queue drops repeated pushes."""
-        if transaction_id == "":
-            raise ValueError("`transaction_id` is empty")
-        transaction_id = _uuid7() if transaction_id is None else transaction_id
-        item = _given(queue=queue, partition=partition, headers=check.headers(headers), transactionId=transaction_id)
-        body = {"items": [{**item, "payload": payload}]}
-        await self._post(b"push", body, lambda results: self._check_push(queue, results[0]), is_repeatable=True)
-        return transaction_id
+        """Stores a message in a durable queue, now or after `delay`. Returns its transaction id, by which the queue drops repeats."""
+        self._bound()
+        push = Push(queue, payload, partition, self._headers(headers), transaction_id, delay)
+        if delay is not None:
+            await self._schedule([timer := timer_of(push)])
+            return str(timer["txn"])
+        item = item_of(push)
+        await self._pusher.push(queue, encode(item))
+        return str(item["transactionId"])
+
+    async def push_many(
+        self,
+        queue: str,
+        payloads: Iterable[Any],
+        *,
+        partition: str | None = None,
+        headers: Mapping[str, str] | None = None,
+        delay: float | None = None,
+    ) -> list[str]:
+        """Stores messages in this order, and returns their transaction ids. After an error, the first of them may be stored."""
+        self._bound()
+        headers = self._headers(headers)
+        pushes = [Push(queue, payload, partition, headers, None, delay) for payload in payloads]
+        if delay is None:
+            items = [item_of(push) for push in pushes]
+            await self._pusher.push_in_order(queue, [encode(item) for item in items])
+            return [item["transactionId"] for item in items]
+        timers = [timer_of(push) for push in pushes]
+        for first in range(0, len(timers), TIMERS_MAX):
+            await self._schedule(timers[first : first + TIMERS_MAX])
+        return [timer["txn"] for timer in timers]
 
     async def pop(
         self,
@@ -59,7 +115,7 @@ class Queues:
         """Leases up to `batch` messages of one partition of a durable queue. A new group starts at the oldest message."""
         lease_s = None if lease is None else check.lease(lease)
         batch, wait = check.count("batch", batch), check.seconds("wait", wait)
-        return await pop_durable(self._brokers, queue, group, partition, batch, wait, lease_s)
+        return await pop_durable(self._bound(), queue, group, partition, batch, wait, lease_s)
 
     async def ack(self, message: Message) -> None:
         """Completes a message. Under the lease of a durable partition, that also completes the earlier ones."""
@@ -75,8 +131,8 @@ class Queues:
         self, queue: str, payload: Any, *, partition: str | None = None, headers: Mapping[str, str] | None = None
     ) -> None:
         """Adds a message to an ephemeral queue."""
-        message = {"payload": payload, **_given(headers=check.headers(headers))}
-        body = _given(queue=queue, partition=partition, messages=[message])
+        message = {"payload": payload, **given(headers=self._headers(headers))}
+        body = given(queue=queue, partition=partition, messages=[message])
         await self._post(b"ephemeral/push", body, lambda result: result["pushed"], is_repeatable=False)
 
     async def pop_ephemeral(
@@ -100,17 +156,12 @@ class Queues:
 
         batch, wait = check.count("batch", batch), check.seconds("wait", wait)
         flag = "true" if auto_ack else None
-        target = _target("ephemeral/pop", queue=queue, group=group, partition=partition, batch=batch, autoAck=flag)
-        return await self._brokers.request(target, None, read, is_repeatable=not auto_ack, wait_s=wait)
+        target = target_of("ephemeral/pop", queue=queue, group=group, partition=partition, batch=batch, autoAck=flag)
+        return await self._bound().request(target, None, read, is_repeatable=not auto_ack, wait_s=wait)
 
-    def _check_push(self, queue: str, result: Any) -> None:
-        if (status := result["status"]) not in ("queued", "duplicate", "buffered"):
-            raise Error(result.get("code", "bad_response"), f"the push has the status {status!r}")
-        if "warning" in result and queue not in self._warned_queues:
-            if len(self._warned_queues) >= WARNED_QUEUES_MAX:
-                self._warned_queues.clear()
-            self._warned_queues.add(queue)
-            log.warning("a push to %r is stored, but %s", queue, result["warning"])
+    async def _schedule(self, timers: list[dict[str, Any]]) -> None:
+        result = await self._post(b"timers", {"operations": timers}, lambda it: it["results"][0], is_repeatable=True)
+        self._pusher.warn(timers[0]["queue"], result)
 
     async def _ack(
         self, message: Message, status: str, error: str | None = None, retry_after_s: float | None = None
@@ -118,31 +169,23 @@ class Queues:
         if not message._lease_id:
             if error is not None or retry_after_s is not None:
                 raise ValueError("an ephemeral message takes neither `error` nor `retry_after`")
-            body = _given(queue=message.queue, group=message._group, acks=[{"id": message.id, "status": status}])
+            body = given(queue=message.queue, group=message._group, acks=[{"id": message.id, "status": status}])
             # The id does not name the lease, so a repeated failure could hit the next delivery.
             return await self._post(b"ephemeral/ack", body, _check_ephemeral_ack, is_repeatable=status == "completed")
-        body = _given(
-            consumerGroup=message._group,
-            transactionId=message.id,
-            partitionId=message._partition_id,
-            leaseId=message._lease_id,
-            status=status,
-            error=error and error[:ERROR_CHARACTERS_MAX].replace("\0", "?").encode(errors="replace").decode(),
-            retryAfterMs=None if retry_after_s is None else math.ceil(retry_after_s * 1000),
-        )
-        await self._post(b"ack", body, _check_ack, is_repeatable=True)
+        await self._post(b"ack", ack_of(message, status, error, retry_after_s), _check_ack, is_repeatable=True)
+        message._state.is_settled = True
 
-    async def _post(self, target: bytes, body: object, verify: Callable[[Any], None], is_repeatable: bool) -> None:
-        began = time.monotonic()
+    async def _post(self, target: bytes, body: object, read: Callable[[Any], T], is_repeatable: bool) -> T:
+        brokers, began = self._bound(), time.monotonic()
         try:
-            async with asyncio.timeout(self._brokers.timeout_s if self._posts.locked() else None):
+            async with asyncio.timeout(brokers.timeout_s if self._posts.locked() else None):
                 await self._posts.acquire()
         except TimeoutError:
             raise Error("unreachable", f"all {POSTS_MAX} connections stayed busy until the timeout") from None
         try:
             spent_s = time.monotonic() - began
-            await self._brokers.request(
-                target, encode(body), lambda it: verify(decode(ANY, it)), is_repeatable=is_repeatable, spent_s=spent_s
+            return await brokers.request(
+                target, encode(body), lambda it: read(decode(ANY, it)), is_repeatable=is_repeatable, spent_s=spent_s
             )
         finally:
             self._posts.release()
@@ -161,32 +204,18 @@ async def pop_durable(
     def read(body: bytes) -> list[Message]:
         return [_durable(it, queue, group) for it in decode(ANY, body)["messages"]] if body else []
 
-    path = f"pop/queue/{_segment(queue)}" + ("" if partition is None else f"/partition/{_segment(partition)}")
+    path = f"pop/queue/{segment(queue)}" + ("" if partition is None else f"/partition/{segment(partition)}")
     mode = None if group is None else "all"
-    target = _target(path, consumerGroup=group, batch=batch, leaseSeconds=lease_s, subscriptionMode=mode)
+    target = target_of(path, consumerGroup=group, batch=batch, leaseSeconds=lease_s, subscriptionMode=mode)
     return await brokers.request(target, None, read, is_repeatable=True, wait_s=wait_s, stop=stop)
 
 
-async def renew(brokers: Brokers, message: Message, lease_s: int) -> bool:
+async def renew(brokers: Brokers, message: Message, lease_s: int, left_s: float) -> bool:
     """Returns false if the lease has ended."""
-    target, body = f"lease/{_segment(message._lease_id)}/extend".encode(), encode({"seconds": lease_s})
+    target, body = f"lease/{segment(message._lease_id)}/extend".encode(), encode({"seconds": lease_s})
     return await brokers.request(
-        target, body, lambda it: bool(decode(ANY, it)["success"]), is_repeatable=True, timeout_s=lease_s
+        target, body, lambda it: bool(decode(ANY, it)["success"]), is_repeatable=True, timeout_s=max(left_s, 1)
     )
-
-
-def _given(**members: object) -> dict[str, object]:
-    return {name: value for name, value in members.items() if value is not None}
-
-
-def _segment(name: str) -> str:
-    if not name:
-        raise ValueError("the name of a queue or partition is empty")
-    return quote(name, safe="").replace(".", "%2E")
-
-
-def _target(path: str, **query: object) -> bytes:
-    return f"{path}?{urlencode(_given(**query), quote_via=quote)}".encode()
 
 
 def _durable(it: Any, queue: str, group: str | None) -> Message:
@@ -207,10 +236,3 @@ def _check_ephemeral_ack(response: Any) -> None:
     outcome = response["results"][0]["outcome"]
     if outcome not in ("acked", "redelivered"):
         raise Error("unreachable" if outcome == "unavailable" else "lease_lost", f"the ack's outcome is {outcome!r}")
-
-
-def _uuid7() -> str:
-    """The broker deduplicates ids that begin with their time without reading its store."""
-    octets = bytearray((time.time_ns() // 1_000_000).to_bytes(6) + os.urandom(10))
-    octets[6], octets[8] = 0x70 | octets[6] & 0x0F, 0x80 | octets[8] & 0x3F
-    return str(uuid.UUID(bytes=bytes(octets)))

@@ -21,7 +21,7 @@ ROUTE = b"ephemeral/exchange"
 REPLIES_BYTES_MAX = 1 << 20
 # Once the handlers of a batch have kept the loop busy for this long, their replies go before the next handler.
 HOLD_MAX_S = 0.005
-# Of calls with a deadline, a pop takes only as many as can start within this time.
+# A pop takes only as many calls as can start within this time, judged by the last batch. The first takes one.
 START_MAX_S = 0.02
 HANDLER_FAILED, REPLY_REFUSED = {"error": {"code": "handler_failed"}}, {"error": {"code": "reply_refused"}}
 
@@ -38,7 +38,7 @@ class Server:
         self._handlers: dict[int, asyncio.Task[None]] = {}
         # Requests wait better in their queue, where other workers can take them and the broker sees an overload.
         self._unstarted = 0
-        self._last_batch, self._batch_max = 0, concurrency
+        self._last_batch, self._batch_max = 0, 1
         self._replies: list[bytes] = []
         self._sender: asyncio.Task[None] | None = None
         self._hold_until = 0.0
@@ -124,7 +124,7 @@ class Server:
                 await self._send_overdue()
             self._unstarted -= 1
             if not self._unstarted:
-                self._fit_batch(0 if job.deadline_ms is None else monotonic() - arrived)
+                self._fit_batch(monotonic() - arrived)
             self._progress.set()
             if job.deadline_ms is None or monotonic() < arrived + job.deadline_ms / 1000:
                 RUNNING.set((job, arrived))

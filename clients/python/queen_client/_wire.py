@@ -88,7 +88,7 @@ def refusal(status: int, body: bytes, retry_after: float | None) -> Error:
         outcome = Outcome()
     message = outcome.error or f"status {status}: {body[:200]!r}"
     error = Error(outcome.code or "bad_response", message, status, retry_after)
-    error._is_not_sent = outcome.not_sent
+    error._is_not_sent, error._is_response = outcome.not_sent, True
     return error
 
 

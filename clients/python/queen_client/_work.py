@@ -4,6 +4,7 @@ import asyncio
 import inspect
 from collections.abc import Callable
 from dataclasses import dataclass
+from time import monotonic
 
 from ._brokers import Brokers
 from ._error import Error, log
@@ -23,6 +24,7 @@ class Consumer:
     handler: Callable[[Message], object]
     concurrency: int
     lease_s: int
+    time_limit_s: float | None
 
     async def run(self, stop: asyncio.Event) -> None:
         loops = (self._pop_until(stop) for _ in range(self.concurrency))
@@ -47,8 +49,12 @@ class Consumer:
         renewing = asyncio.create_task(self._renew(message))
         try:
             # A task of its own keeps the handler's context variables and cancellation from the next message.
-            [error] = await asyncio.gather(self._call_handler(message), return_exceptions=True)
-            if error is None:
+            error = await self._outcome(asyncio.create_task(self._call_handler(message)))
+            message._state.is_handled = True
+            if message._state.is_settled:
+                if error:
+                    log.error("the handler of %r has failed after its ack", self.queue, exc_info=error)
+            elif error is None:
                 await self.queues.ack(message)
             else:
                 log.error("the handler of %r has failed", self.queue, exc_info=error)
@@ -59,16 +65,34 @@ class Consumer:
         finally:
             renewing.cancel()
 
+    async def _outcome(self, handling: asyncio.Task[None]) -> BaseException | None:
+        try:
+            await asyncio.wait([handling], timeout=self.time_limit_s)
+        except asyncio.CancelledError:
+            handling.cancel()
+            await asyncio.gather(handling, return_exceptions=True)
+            raise
+        if handling.cancel():
+            # It may not heed that, so nobody waits for it.
+            handling.add_done_callback(lambda task: task.cancelled() or task.exception())
+            return TimeoutError(f"the handler has exceeded its time limit of {self.time_limit_s} s")
+        return asyncio.CancelledError() if handling.cancelled() else handling.exception()
+
     async def _call_handler(self, message: Message) -> None:
         if inspect.isawaitable(result := self.handler(message)):
             await result
 
     async def _renew(self, message: Message) -> None:
-        while True:
+        ends = monotonic() + self.lease_s
+        while monotonic() < ends:
             await asyncio.sleep(self.lease_s / RENEWALS_PER_LEASE)
             try:
-                # The ack reports a lease that has ended.
-                if not await renew(self.brokers, message, self.lease_s):
-                    return
+                sent = monotonic()
+                if message._state.is_settled or not await renew(self.brokers, message, self.lease_s, ends - sent):
+                    break
+                ends = sent + self.lease_s
             except Error as error:
                 log.warning("a renewal of %r has failed: %s", self.queue, error)
+        if not (message._state.is_settled or message._state.is_handled):
+            log.warning("the lease on message %s of %r is lost, and its handler still runs", message.id, self.queue)
+            message.lease_lost.set()

@@ -158,6 +158,7 @@ async def test_calls_beyond_the_bound_wait_in_the_client(broker, monkeypatch):
 
 async def test_large_calls_that_wait_for_a_connection_hold_up_no_small_one(broker, monkeypatch):
     monkeypatch.setattr(_calls, "CHANNELS_MAX", 2)
+    monkeypatch.setattr(_calls, "SPARE_CHANNELS_MAX", 0)
     async with patient(broker.url) as client, running(client.serve("q", echo)):
         large = asyncio.gather(*(client.call("later", "x" * 61_000) for _ in range(3)))
         await status_becomes(broker, openRequests=2)

@@ -10,7 +10,7 @@ from conftest import eventually, eventually_async, free_ports
 from credentials import SECRET, certify, token
 from faulty_proxy import Fate, FaultyProxy
 from own_client import LONG_S, echo, failure, held, mock_broker, patient, response, running, started
-from queen_client import Client, _brokers, _calls, _connection, _queues
+from queen_client import Client, _brokers, _calls, _connection, _pushes, _queues
 
 STOPPING = b'"error":"stopping","code":"ephemeral_unavailable"'
 
@@ -108,7 +108,9 @@ async def test_the_wait_for_a_connection_counts_towards_the_timeout_of_a_push(cl
         clock.now += LONG_S * 0.6
         return response(b'[{"status":"queued"}]') if body["items"][0]["payload"] == "first" else None
 
-    monkeypatch.setattr(_queues, "POSTS_MAX", 1)
+    for name in "LANES", "BATCH_ITEMS_MAX":
+        monkeypatch.setattr(_pushes, name, 1)
+    monkeypatch.setattr(_pushes, "monotonic", lambda: clock.now)
     async with mock_broker(answer) as url, patient(url) as client:
         await asyncio.gather(client.push("q", "first"), failure(client.push("q", "second")))
     assert clock.now == 2 * LONG_S * 0.6

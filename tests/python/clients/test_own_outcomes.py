@@ -80,4 +80,4 @@ async def test_a_worker_whose_handler_blocks_leaves_waiting_calls_in_their_queue
         await eventually_async("all calls", lambda: (broker.row("q") or {}).get("depth") == 16)
         async with running(client.serve("q", handler, concurrency=8)):
             await calls
-    assert depths[:8] == [8] * 8 and all(depth >= 6 - taken for taken, depth in enumerate(depths[8:]))
+    assert all(depth >= 14 - taken for taken, depth in enumerate(depths))

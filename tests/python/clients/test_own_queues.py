@@ -122,9 +122,9 @@ async def test_the_broker_accepts_the_renewal_of_a_live_lease_only(broker):
     async with patient(broker.url) as client:
         await client.push("q", 1)
         [message] = await client.pop("q", group="g", lease=3600)
-        assert await _queues.renew(client._brokers, message, 7200)
+        assert await _queues.renew(client._brokers, message, 7200, LONG_S)
         await client.ack(message)
-        assert not await _queues.renew(client._brokers, message, 7200)
+        assert not await _queues.renew(client._brokers, message, 7200, LONG_S)
 
 
 async def test_wrong_arguments_are_named(broker):
