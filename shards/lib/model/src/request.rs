@@ -21,7 +21,7 @@ use crate::{
         transactions,
         transactions::TransactionAnswer,
     },
-    leases::{Holder, Revocation},
+    leases::{Holder, Revocation, Revoked},
     options::{OptionsPatch, QueueOptions},
     record::Records,
     retention::{RecordDeletion, StartChange},
@@ -738,6 +738,8 @@ pub enum Answer {
     RecordsDeleted(Vec<StartChange>),
     /// To a change of a group.
     GroupChanged(GroupChanged),
+    /// To a revocation.
+    Revoked(Revoked),
     /// To a trace: its id.
     Traced(Uuid),
     /// The request failed. Nothing, or not everything, was done.

@@ -214,7 +214,8 @@ fn a_revocation_at_any_broker_wakes_a_waiting_pop_and_counts_no_attempt() {
         let (hung, waiting) = (take(&mut node, 0, 1), wait(&mut node, 0));
         let lease = cursor(&node).spans.iter().find_map(|span| span.hold.live_lease(0)).expect("it is leased");
         let (lease, partitions) = (LeaseKey::of(lease, 0), vec![cursor(&node).partition]);
-        node.ask(last, Request::Revoke(Revocation { tenant: TENANT, group: QUEUE_MODE.into(), lease, partitions }));
+        let revocation = Revocation { tenant: TENANT, group: QUEUE_MODE.into(), lease, partitions, letter_in: None };
+        node.ask(last, Request::Revoke(revocation));
         assert_eq!(within(&mut node, waiting, 1), [0]);
         assert_eq!(ack(&mut node, 0, &completions(&hung)), Err(AckRefusal::Lease));
         assert_eq!(Vec::from_iter(cursor(&node).spans.iter().map(|span| span.attempts())), [0]);
