@@ -196,6 +196,19 @@ pub struct Revocation {
     pub lease: LeaseKey,
     /// Its partitions.
     pub partitions: Vec<PartitionId>,
+    /// The one of them in which its first unfinished message becomes a dead letter, if any.
+    pub letter_in: Option<PartitionId>,
+}
+
+/// What a [`Revocation`] has done. It counts nothing that another request has ended first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Revoked {
+    /// The number of partitions in which it has ended the lease.
+    pub partitions: u64,
+    /// The number of offsets that the lease held there.
+    pub messages: u64,
+    /// The offset of the message that has become a dead letter.
+    pub dead_offset: Option<u64>,
 }
 
 impl Revocation {
@@ -203,6 +216,6 @@ impl Revocation {
     #[must_use]
     pub fn of_pop(tenant: TenantId, group: &Arc<str>, id: LeaseId, partition: PartitionId) -> Self {
         let lease = LeaseKey { taken_us: id.v7_ms().unwrap_or(0).cast_signed() * 1000, id };
-        Self { tenant, group: Arc::clone(group), lease, partitions: vec![partition] }
+        Self { tenant, group: Arc::clone(group), lease, partitions: vec![partition], letter_in: None }
     }
 }

@@ -4,7 +4,7 @@ use super::{
     live::MISSING,
     shape::{
         Kind::{self, Boolean, Count, Integer, Is, List, OrNull, Text, Time, Word},
-        always, shape,
+        always, maybe, shape,
     },
 };
 
@@ -64,6 +64,12 @@ pub(crate) const LEASES: Kind = shape(
     ],
 );
 
+const GIVEN_UP: Kind = shape(
+    "ReleasedMessage",
+    "The message that a release has made a dead letter.",
+    &[always("partition", Text, "The partition's name."), always("offset", Count, "Its offset.")],
+);
+
 pub(crate) const RELEASED: Kind = shape(
     "LeaseReleased",
     "The result of releasing a lease.",
@@ -71,9 +77,10 @@ pub(crate) const RELEASED: Kind = shape(
         always("success", Is(true), "Always true."),
         always("consumerGroup", Text, "The group's name."),
         always("queueName", Text, "The queue."),
-        always("released", Boolean, "Whether the lease was live when the request came. If not, nothing has changed."),
+        always("released", Boolean, "Whether this request has ended the lease. If not, it has changed nothing."),
         always("partitions", Count, "The number of partitions that it held."),
         always("messages", Count, "The number of offsets that it held."),
+        maybe("deadLetter", OrNull(&GIVEN_UP), "With `dlq`: the message, or null if this request has made no dead letter."),
     ],
 );
 

@@ -12,11 +12,12 @@ use queen_coop as coop;
 use queen_ids::TenantId;
 use queen_model::{
     id::Uuid,
-    leases::{Holder, LeaseFilter, LeaseHandle, LeaseKey, LeasePage, LiveLease, Revocation},
-    request::Request,
+    leases::{Holder, LeaseFilter, LeaseHandle, LeaseKey, LeasePage, LeasedPartition, LiveLease, Revocation, Revoked},
+    request::{Answer, Request},
 };
 use queen_runtime as rt;
 use queen_wire::{
+    durable::{LetterChoice, parse_release},
     json::write::{Value, member},
     name,
     target::Query,
@@ -93,6 +94,7 @@ impl Edge {
         let handle = LeaseHandle::parse(&call.segment(2, "id", |_, _| Ok(()))?).ok_or_else(|| {
             ApiError::bad_request("The lease must be named by its `id` in the list of leases, not by a pop's `leaseId`")
         })?;
+        let choice = parse_release(call.request.body, call).map_err(ApiError::bad_request)?;
         let (edge, tenant) = (Rc::clone(self), call.tenant);
         let filter = Arc::new(LeaseFilter {
             tenant,
@@ -104,21 +106,40 @@ impl Edge {
         });
         Ok(call.respond_with(async move {
             let found = edge.find_leases(&filter, 0, usize::MAX).await?.leases.pop_first();
-            let counts = found.as_ref().map(|(_, held)| (held.partition_count, held.messages));
-            if let Some((lease, LiveLease { group, partitions, .. })) = found {
-                let partitions = partitions.iter().map(|partition| partition.id).collect();
-                edge.ask_log(Request::Revoke(Revocation { tenant, group, lease, partitions })).await?;
-            }
-            let (partitions, messages) = counts.unwrap_or_default();
+            let (revoked, dead_in) = match found {
+                Some((lease, live)) => edge.revoke(tenant, lease, &live, choice.as_ref()).await?,
+                None => Default::default(),
+            };
             Ok(Reply::object(200, |body| {
                 member(body, "success").boolean(true);
                 member(body, "consumerGroup").text(&group);
                 member(body, "queueName").text(&filter.queue);
-                member(body, "released").boolean(counts.is_some());
-                member(body, "partitions").number(partitions);
-                member(body, "messages").number(messages);
+                member(body, "released").boolean(revoked.partitions > 0);
+                member(body, "partitions").number(revoked.partitions);
+                member(body, "messages").number(revoked.messages);
+                if choice.is_some() {
+                    member(body, "deadLetter").or_null(dead_in.zip(revoked.dead_offset), append_dead_letter);
+                }
             }))
         }))
+    }
+
+    /// Ends a lease, unless it no longer has the chosen message. Returns what was done, and the name of the chosen partition.
+    async fn revoke(
+        &self,
+        tenant: TenantId,
+        lease: LeaseKey,
+        live: &LiveLease,
+        choice: Option<&LetterChoice>,
+    ) -> Result<(Revoked, Option<Arc<str>>), ApiError> {
+        let chosen = choice.and_then(|choice| chosen_partition(live, choice));
+        if choice.is_some() && chosen.is_none() {
+            return Ok(Default::default());
+        }
+        let partitions = live.partitions.iter().map(|partition| partition.id).collect();
+        let (group, letter_in) = (Arc::clone(&live.group), chosen.map(|partition| partition.id));
+        let answer = self.ask_log(Request::Revoke(Revocation { tenant, group, lease, partitions, letter_in })).await?;
+        Ok((payload_of!(Answer::Revoked, answer), chosen.map(|partition| Arc::clone(&partition.name))))
     }
 
     /// The oldest leases in the partitions behind a number. Viewers of the same queue share the reads.
@@ -145,6 +166,19 @@ impl Edge {
         }
         Ok(all)
     }
+}
+
+fn chosen_partition<'l>(lease: &'l LiveLease, choice: &LetterChoice) -> Option<&'l LeasedPartition> {
+    let is_named = |partition: &LeasedPartition| choice.partition.as_ref().is_none_or(|name| **name == *partition.name);
+    let first = lease.partitions.iter().find(|partition| partition.messages > 0 && is_named(partition))?;
+    choice.first_offset.is_none_or(|offset| offset == first.offsets.start).then_some(first)
+}
+
+fn append_dead_letter(value: Value<'_>, (partition, offset): (Arc<str>, u64)) {
+    value.object(|body| {
+        member(body, "partition").text(&partition);
+        member(body, "offset").number(offset);
+    });
 }
 
 fn name_in_query(call: &Call<'_>, parameter: &'static str) -> Result<Option<Arc<str>>, ApiError> {

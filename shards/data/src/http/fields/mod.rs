@@ -874,6 +874,13 @@ pub(crate) const SEEK: &[Field] = &[
     field("offset", Integer(0), "Moves the group to this offset. Only in one partition."),
 ];
 
+/// The body of a lease's release.
+pub(crate) const RELEASE: &[Field] = &[
+    field("dlq", Boolean, "True makes a dead letter of the lease's first unfinished message. Without one, nothing is released."),
+    field("partition", Text, "With `dlq`: that message's partition. By default, the lease's first one in the list."),
+    field("firstOffset", Integer(0), "With `dlq`: nothing is released unless the lease still begins at this offset there."),
+];
+
 /// The body of a change of a subscription.
 pub(crate) const SUBSCRIPTION: &[Field] =
     &[required("subscriptionTimestamp", Text, "The group starts at the first message from this time on, in ISO 8601.")];

@@ -333,6 +333,7 @@ routes! {
     /// Ends a listed lease without moving its group. Its messages are delivered again at once, without using up an
     /// attempt.
     ReleaseLease "lease_release" Durable Post ["/api/v1/consumer-groups/:group/queues/:queue/leases/:id/release"],
+        body RELEASE, tags [QueueInPath],
         => release_lease(call), role ReadWrite, audit Line, quota No, rights [Queue(Read), Group(Read)],
         answer Json(&holders::RELEASED), 200 r#"{"success":true,"consumerGroup":"billing","queueName":"orders","released":true,"partitions":1,"messages":3}"#;
     /// Lists the members of a Kafka group with their partitions, whichever broker coordinates it. The list is empty for

@@ -5,7 +5,6 @@ use std::{mem, ops::ControlFlow, sync::Arc};
 use queen_coop as coop;
 use queen_model::{
     homes::Terms,
-    leases::Revocation,
     request::{Answer, Failure, Popped, PushRequest, Request},
     row::QueueRow,
     store::{Admin, Load},
@@ -21,7 +20,7 @@ use crate::{
         transactions::transaction::TransactionOp,
     },
     ops::{AckOp, FetchOp, PushOp, RequeueCause, RequeueOp},
-    pops::{PopOp, Progress},
+    pops::{RevokeOp, PopOp, Progress},
     rights::required_queues,
     topics::{CreateTopicOp, TopicOp},
 };
@@ -94,10 +93,7 @@ impl<T: Copy> Log<T> {
             Request::Abandon { tenant, group, lease, partitions } => {
                 (Kind::Requeue(RequeueOp { tenant, group, lease, partitions, cause: RequeueCause::Abandoned }), due_us)
             }
-            Request::Revoke(Revocation { tenant, group, lease, partitions }) => {
-                let cause = RequeueCause::Revoked(lease);
-                (Kind::Requeue(RequeueOp { tenant, group, lease: lease.id, partitions, cause }), due_us)
-            }
+            Request::Revoke(request) => (Kind::Revoke(RevokeOp::new(request)), due_us),
             Request::Fetch(request) => {
                 let due_us = if request.max_wait_ms > 0 { mono_us + request.max_wait_ms * 1000 } else { due_us };
                 let (last, awaited) = (Vec::new(), Vec::new());
@@ -227,6 +223,7 @@ impl<T: Copy> Log<T> {
             Kind::Pop(pop) => core.step_pop(key, pop),
             Kind::Ack(ack) => core.step_ack(key, ack),
             Kind::Requeue(requeue) => core.step_requeue(key, requeue),
+            Kind::Revoke(revoke) => core.step_revoke(key, revoke),
             Kind::Renew(renew) => core.step_renew(key, renew),
             Kind::Fetch(fetch) => core.step_fetch(key, fetch),
             Kind::Produce(produce) => {

@@ -6,7 +6,6 @@ use queen_ids::TenantId;
 use queen_model::{
     id::{LeaseId, PartitionId, Uuid},
     kafka::request::{ConsumeRequest, TopicPartition},
-    leases::LeaseKey,
     request::{AckRequest, Acked, ExtendRequest, FetchRequest, Fetched, PushRequest, Pushed},
     store::CursorName,
 };
@@ -14,7 +13,7 @@ use queen_model::{
 use super::{Awaited, CursorUse, Feature};
 use crate::{
     appends::{ProduceOp, Verdicts},
-    pops::{AckSearch, PopOp, RenewOp, Retries, SpanExtension},
+    pops::{AckSearch, PopOp, RenewOp, Retries, RevokeOp, SpanExtension},
     topics::{CreateTopicOp, TopicOp},
 };
 
@@ -25,6 +24,7 @@ pub(crate) enum Kind<F> {
     Pop(Box<PopOp>),
     Ack(AckOp),
     Requeue(RequeueOp),
+    Revoke(RevokeOp),
     Renew(RenewOp),
     Fetch(FetchOp),
     Produce(ProduceOp),
@@ -122,8 +122,6 @@ pub(crate) enum RequeueCause {
     Undelivered,
     /// They have, and it went away. Only this counts as a delivery.
     Abandoned,
-    /// An operator ends it. Any broker may have granted it.
-    Revoked(LeaseKey),
 }
 
 /// The state of a fetch.

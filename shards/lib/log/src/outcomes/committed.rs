@@ -190,12 +190,16 @@ impl<F: Feature> Core<F> {
 
     pub(crate) fn acks_written(&mut self, key: OpKey, group: usize, results: Vec<(usize, Acked)>, done: bool) {
         let Some(op) = self.ops.get_mut(key) else { return };
-        let Kind::Ack(ack) = &mut op.kind else { unreachable!("acks are acks") };
-        ack.groups[group].state = if done { AckState::Done } else { AckState::Todo };
-        if done {
-            for (item, result) in results {
-                ack.results[item] = Some(result);
+        let state = if done { AckState::Done } else { AckState::Todo };
+        match &mut op.kind {
+            Kind::Ack(ack) => {
+                ack.groups[group].state = state;
+                for (item, result) in results.into_iter().filter(|_| done) {
+                    ack.results[item] = Some(result);
+                }
             }
+            Kind::Revoke(revoke) => revoke.written(group, state),
+            _ => unreachable!("only these settle messages"),
         }
         if op.waits() == 0 {
             self.ops.make_ready(key);

@@ -446,7 +446,7 @@ impl<F: Feature> Core<F> {
         let &mut RequeueOp { tenant, ref group, lease, ref mut partitions, cause } = op;
         let mut remaining = Vec::new();
         // Another broker may have granted the lease since its cursors were read.
-        let is_foreign = matches!(cause, RequeueCause::Revoked(_)) || !self.leases.knows(lease);
+        let is_foreign = !self.leases.knows(lease);
         for id in std::mem::take(partitions) {
             match self.find_cursor(key, tenant, group, id, true) {
                 Err(_) => {}

@@ -7,7 +7,6 @@ use std::{
 
 use queen_model::{
     id::LeaseId,
-    leases::LeaseKey,
     request::{Answer, ExtendRequest, Extended},
     row::{CursorRow, Lease},
     spans::{Hold, Span},
@@ -156,12 +155,7 @@ impl<F: Feature> Core<F> {
     /// Ends a lease at one cursor without an ack. Returns whether nothing is left to do.
     pub(crate) fn requeue_spans(&mut self, key: OpKey, cursor: CursorRef, id: LeaseId, cause: RequeueCause) -> bool {
         let CursorRef { group, partition, .. } = cursor;
-        let created_us = self.cache.queue_of(partition).row.created_us;
-        let is_meant = |span: &Span| match (span.hold, cause) {
-            (Hold::Leased(lease), RequeueCause::Revoked(revoked)) => LeaseKey::of(lease, created_us) == revoked,
-            (Hold::Leased(lease), _) => lease.id == id,
-            _ => false,
-        };
+        let is_meant = |span: &Span| matches!(span.hold, Hold::Leased(lease) if lease.id == id);
         // An open write that ends the lease may yet fail.
         let is_stored = self.is_open(group, partition)
             && self.decoded.decode(&self.groups[group].spans.get(partition)).iter().any(is_meant);
@@ -172,7 +166,6 @@ impl<F: Feature> Core<F> {
             match cause {
                 RequeueCause::Undelivered => write.ledger.release(id),
                 RequeueCause::Abandoned => write.ledger.abandon(id),
-                RequeueCause::Revoked(_) => write.ledger.revoke(is_meant),
             }
         }
         is_over

@@ -18,6 +18,7 @@ mod pop;
 mod progress;
 mod renewal;
 mod repeats;
+mod revoke;
 pub(crate) mod shared;
 mod targets;
 mod unclaim;
@@ -34,6 +35,7 @@ pub(crate) use self::{
     moving::MovingCursors,
     progress::{FirstRead, PopOp, Progress},
     renewal::{RenewOp, Renewals},
+    revoke::RevokeOp,
     shared::{
         ack::SharedAcks,
         cached::CachedSpans,

@@ -1,4 +1,5 @@
-//! The bodies of changes of consumer groups: a seek, and the time from which a group starts in new partitions.
+//! The bodies of changes of consumer groups: a seek, the time from which a group starts in new partitions, and the
+//! release of a lease.
 
 use std::borrow::Cow;
 
@@ -81,6 +82,41 @@ pub fn parse_subscription(body: &[u8], context: impl Context) -> Result<Timestam
             FIELD => timestamp = free_text(scanner, field, depth_max)?,
         })?;
         Ok(required(timestamp, FIELD, TIME).and_then(|text| parse_timestamp(FIELD, text)))
+    })
+}
+
+/// Which message of a lease becomes a dead letter: the first unfinished one in a partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LetterChoice {
+    /// That partition. `None` means the lease's first one that has messages.
+    pub partition: Option<String>,
+    /// The offset at which the lease must still begin there.
+    pub first_offset: Option<u64>,
+}
+
+/// Reads the body of a lease's release: `{"dlq"?: …, "partition"?: …, "firstOffset"?: …}`, or nothing. `None` without `dlq`.
+///
+/// # Errors
+/// [`BodyError`] if a member has the wrong type, or comes without `dlq`.
+pub fn parse_release(body: &[u8], context: impl Context) -> Result<Option<LetterChoice>, BodyError> {
+    if json::is_blank(body) {
+        return Ok(None);
+    }
+    fields::body(body, context, |scanner, depth_max| {
+        let (mut dlq, mut partition, mut first_offset) = (Ok(None), Ok(None), Ok(None));
+        fields::match_members!(scanner, depth_max, |field| {
+            "dlq" => dlq = fields::boolean(scanner, field, depth_max)?,
+            "partition" => partition = free_text(scanner, field, depth_max)?,
+            "firstOffset" => first_offset = fields::integer(scanner, field, depth_max, Minimum::Zero)?,
+        })?;
+        Ok((|| {
+            let choice = LetterChoice { partition: partition?.map(Cow::into_owned), first_offset: first_offset? };
+            match dlq? {
+                Some(true) => Ok(Some(choice)),
+                _ if choice == LetterChoice::default() => Ok(None),
+                _ => Err(BodyError::wrong("dlq", "true if there is a `partition` or a `firstOffset`")),
+            }
+        })())
     })
 }
 
