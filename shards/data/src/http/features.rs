@@ -1,4 +1,4 @@
-//! The handler that lists the features of the store and turns them on or off.
+//! The handler that lists the features of the store and turns them on or off, and the check of requests that need one.
 
 use std::{borrow::Cow, rc::Rc};
 
@@ -27,6 +27,18 @@ impl Edge {
                 });
             })
         })
+    }
+
+    /// Refuses a request unless a feature is on. `what` names the part of it that needs that.
+    pub(crate) async fn require_feature(&self, feature: Feature, what: &str) -> Result<(), ApiError> {
+        match self.confirm_feature(feature).await {
+            Some(true) => Ok(()),
+            Some(false) => {
+                let (name, remedy) = (feature.name(), feature.remedy());
+                Err(ApiError::bad_request(format!("{what} needs the store feature {name}: {remedy}")))
+            }
+            None => Err(ApiError::new(Code::StoreUnavailable, format!("the store cannot tell whether it takes {what}"))),
+        }
     }
 }
 

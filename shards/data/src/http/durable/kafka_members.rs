@@ -4,15 +4,16 @@ use std::{rc::Rc, sync::Arc};
 
 use queen_auth::{Operation, Resource};
 use queen_contracts::queries::reads::{GetSnapshot, ListGroups};
+use queen_ids::TenantId;
 use queen_kafka::group::roster::{ListedMember, members_in};
-use queen_model::{kafka::groups::GroupId, leases::truncated_name};
+use queen_model::{kafka::groups::{GroupId, Presence}, leases::truncated_name};
 use queen_wire::{
     json::write::{Value, element, member},
     name,
 };
 
 use super::{failed, rights::spend_verdict};
-use crate::http::handler::{Call, Edge, HandlerResult, Reply, append_array};
+use crate::http::handler::{ApiError, Call, Edge, HandlerResult, Reply, append_array};
 
 /// The list ends with the member that brings it to this size.
 const LIST_BYTES_MAX: usize = 1 << 20;
@@ -30,9 +31,8 @@ impl Edge {
         let edge = Rc::clone(self);
         Ok(call.respond_with(async move {
             // A snapshot outlasts its coordinator, but the presence does not.
-            let listed = edge.query(ListGroups { tenant, name: Some(Arc::clone(&name)) }).await?;
-            let (snapshot, _room) = match listed.first() {
-                Some((_, Some(presence))) if presence.members > 0 => {
+            let (snapshot, _room) = match edge.kafka_presence(tenant, &name).await? {
+                Some(presence) if presence.members > 0 => {
                     let group = GroupId { tenant, name: Arc::clone(&name) };
                     edge.store.query_with_room(GetSnapshot { group }).await.map_err(failed)?
                 }
@@ -40,6 +40,12 @@ impl Edge {
             };
             Ok(Reply::list(snapshot.len(), |body| append_group(body, &name, &snapshot, shows)).await)
         }))
+    }
+
+    /// What the store knows of a group that Kafka's clients have used.
+    pub(super) async fn kafka_presence(&self, tenant: TenantId, group: &Arc<str>) -> Result<Option<Presence>, ApiError> {
+        let listed = self.query(ListGroups { tenant, name: Some(Arc::clone(group)) }).await?;
+        Ok(listed.into_iter().find_map(|(_, presence)| presence))
     }
 }
 

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use queen_contracts::{
     Feature,
-    queries::reads::{ListGroups, ListPositions},
+    queries::reads::ListPositions,
 };
 use queen_ids::TenantId;
 use queen_model::{
     groups::{PartitionPageKey, PositionsPage},
+    kafka::groups::GroupType,
     letter::LetterRow,
     timer::DEAD_GROUP,
 };
@@ -23,15 +24,7 @@ impl Edge {
         if group == DEAD_GROUP {
             return Err(ApiError::bad_request(format!("{DEAD_GROUP} stands for timers, and is no group; {INSTEAD}")));
         }
-        let feature = Feature::GroupRedrive;
-        match self.confirm_feature(feature).await {
-            Some(true) => Ok(()),
-            Some(false) => {
-                let (name, remedy) = (feature.name(), feature.remedy());
-                Err(ApiError::bad_request(format!("`groupOnly` needs the store feature {name}: {remedy}")))
-            }
-            None => Err(ApiError::new(Code::StoreUnavailable, "the store cannot tell whether it takes `groupOnly`")),
-        }
+        self.require_feature(Feature::GroupRedrive, "`groupOnly`").await
     }
 
     /// Checks that a group pops from the partitions of these letters, which are of one queue and sorted by place.
@@ -41,8 +34,7 @@ impl Edge {
         group: &Arc<str>,
         letters: &[LetterRow],
     ) -> Result<(), ApiError> {
-        let listed = self.query(ListGroups { tenant, name: Some(Arc::clone(group)) }).await?;
-        if listed.iter().filter_map(|(_, presence)| presence.as_ref()).any(|presence| presence.members > 0) {
+        if self.kafka_presence(tenant, group).await?.is_some_and(|it| it.members > 0 && it.group_type != GroupType::Share) {
             let message =
                 format!("the group {group:?} has live Kafka members, which would pass the messages; {INSTEAD}");
             return Err(ApiError::new(Code::KafkaMembers, message));
