@@ -8,7 +8,8 @@ use crate::common::{Broker, Database, request};
 
 const NUMBERS: [&str; 6] = ["0", "-1", "9223372036854775807", "-9223372036854775808", "18446744073709551615", "1e30"];
 const TIMES: [&str; 4] = ["0001-01-01T00:00:00Z", "9999-12-31T23:59:59Z", "+275760-09-13T00:00:00Z", "1969-12-31"];
-const NUMBERED_OPTIONS: [&str; 18] = [
+const NUMBERED_OPTIONS: [&str; 19] = [
+    "deadLetterRetentionSeconds",
     "leaseTime",
     "retryLimit",
     "deliveryLimit",

@@ -46,6 +46,8 @@ pub struct QueueOptions {
     pub dead_letter_queue: bool,
     /// See `dead_letter_queue`.
     pub dlq_after_max_retries: bool,
+    /// Remove dead letters that have been dead for this long. 0 keeps them.
+    pub dead_letter_retention_s: i64,
     /// Delay in seconds before a new message can be popped.
     pub delayed_s: i64,
     /// How long a partition collects messages before they can be popped, in seconds.
@@ -223,6 +225,7 @@ impl Default for QueueOptions {
             delivery_limit: 0,
             dead_letter_queue: true,
             dlq_after_max_retries: true,
+            dead_letter_retention_s: 0,
             delayed_s: 0,
             window_buffer_s: 0,
             min_pop_wait_ms: 0,
@@ -278,6 +281,12 @@ impl QueueOptions {
     pub fn consumed_age_limit_s(&self) -> Option<i64> {
         let age_s = self.completed_retention_s;
         (self.retention_enabled && age_s > 0 && self.topic.allows_deletion()).then_some(age_s)
+    }
+
+    /// The same for dead letters, from their failure on. They are no part of the log, so no cleanup policy keeps them.
+    #[must_use]
+    pub fn letter_age_limit_s(&self) -> Option<i64> {
+        Some(self.dead_letter_retention_s).filter(|&age_s| age_s > 0)
     }
 
     /// Whether it has options that would remove messages, and a cleanup policy that forbids that.
@@ -421,6 +430,8 @@ pub struct OptionsPatch {
     pub dead_letter_queue: Change<bool>,
     /// `dlqAfterMaxRetries`
     pub dlq_after_max_retries: Change<bool>,
+    /// `deadLetterRetentionSeconds`
+    pub dead_letter_retention_s: Change<i64>,
     /// `delayedProcessing`
     pub delayed_s: Change<i64>,
     /// `windowBuffer`
@@ -495,6 +506,7 @@ impl OptionsPatch {
         self.delivery_limit.apply(&mut options.delivery_limit, default.delivery_limit);
         self.dead_letter_queue.apply(&mut options.dead_letter_queue, default.dead_letter_queue);
         self.dlq_after_max_retries.apply(&mut options.dlq_after_max_retries, default.dlq_after_max_retries);
+        self.dead_letter_retention_s.apply(&mut options.dead_letter_retention_s, default.dead_letter_retention_s);
         self.delayed_s.apply(&mut options.delayed_s, default.delayed_s);
         self.window_buffer_s.apply(&mut options.window_buffer_s, default.window_buffer_s);
         self.min_pop_wait_ms.apply(&mut options.min_pop_wait_ms, default.min_pop_wait_ms);

@@ -34,7 +34,9 @@ pub struct Retain {
     /// A group that has read all messages has consumed the markers and aborted records behind them too.
     /// Once a queue is popped without a group, queue mode counts as a group in all its partitions.
     pub consumed_age_us: Option<i64>,
-    /// Maximum number of partitions, and of segments in each.
+    /// Removes dead letters that have been dead for this long or longer.
+    pub letter_age_us: Option<i64>,
+    /// Maximum number of partitions, of segments in each, and of dead letters in all.
     pub limit: u32,
 }
 

@@ -55,6 +55,7 @@ options! {
     delivery_limit: as_i64,
     dead_letter_queue: as_bool,
     dlq_after_max_retries: as_bool,
+    dead_letter_retention_s: as_i64,
     delayed_s: as_i64,
     window_buffer_s: as_i64,
     min_pop_wait_ms: as_i64,
@@ -74,10 +75,11 @@ options! {
     retention_sink_hold_max_s: as_i64,
 }
 
-/// Whether a queue with these options removes old messages. This is stored in a column of its own, for
+/// Whether a queue with these options removes old messages or dead letters. This is stored in a column of its own, for
 /// [`Load::RetentionQueues`](queen_model::store::Load::RetentionQueues).
 pub fn retains(options: &QueueOptions) -> bool {
-    options.age_limit_s().or(options.consumed_age_limit_s()).is_some() || options.size_limit_bytes().is_some()
+    let age_limit_s = options.age_limit_s().or(options.consumed_age_limit_s()).or(options.letter_age_limit_s());
+    age_limit_s.is_some() || options.size_limit_bytes().is_some()
 }
 
 /// What the text of a queue contains if it has the topic config `retention.bytes`, as a pattern for `LIKE`.

@@ -41,6 +41,7 @@ pub(super) const COMMON_OPTIONS: &[Entry] = &[
     maybe("leaseMode", Word(&["message"]), "There if each message has a lease of its own."),
     maybe("deliveryLimit", Count, "If set: the failures and expired leases that make a dead letter."),
     maybe("retentionBytes", Count, "If set: the size limit of each partition."),
+    maybe("deadLetterRetentionSeconds", Count, "If set: the time after which a dead letter is removed."),
     maybe("sla", Text, "The target for its deliveries, if it has one."),
     maybe("directWrites", Is(true), "There if the queue asks for large batches to go straight to object storage."),
     maybe("writeCaching", Is(true), "There if writes are answered before the disk has them."),

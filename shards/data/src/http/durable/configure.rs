@@ -106,11 +106,16 @@ impl Edge {
         let may_unrank = (patch.topic.indexing, patch.topic.occasion) == (Some(Indexing::Numbered), CHOICE);
         let may_describe = plan.shows_options || may(Operation::Describe);
         let needs_row = is_conditional || follows_names || may_unrank || !patch.topic.configs.is_empty();
-        if !if_absent && !needs_row && may_create && change.is_ok() {
+        // An older broker would drop this option.
+        let expires_letters = matches!(patch.dead_letter_retention_s, Change::Set(1..));
+        if !if_absent && !needs_row && !expires_letters && may_create && change.is_ok() {
             return self.serve_from_store(call, Request::Configure { tenant, queue, patch }, Plan::Configure(plan));
         }
         let edge = Rc::clone(self);
         Ok(call.respond_with(async move {
+            if expires_letters {
+                edge.require_feature(Feature::JobControl, "`deadLetterRetentionSeconds`").await?;
+            }
             let row = match change {
                 _ if if_absent => {
                     let (namespace, task) = namespace_and_task(&queue);
@@ -397,6 +402,7 @@ fn set_number(patch: &mut OptionsPatch, number: Number, given: Given<i64>) {
         Number::LeaseS => &mut patch.lease_s,
         Number::RetryLimit => &mut patch.retry_limit,
         Number::DeliveryLimit => &mut patch.delivery_limit,
+        Number::DeadLetterRetentionS => &mut patch.dead_letter_retention_s,
         Number::DelayedS => &mut patch.delayed_s,
         Number::WindowBufferS => &mut patch.window_buffer_s,
         Number::MinPopWaitMs => &mut patch.min_pop_wait_ms,
@@ -549,7 +555,7 @@ pub(super) fn append_optional(body: &mut Vec<u8>, options: &QueueOptions) {
     if options.asks_for_direct_writes() {
         member(body, "directWrites").boolean(true);
     }
-    for (name, limit) in [("deliveryLimit", options.delivery_limit), ("retentionBytes", options.retention_bytes)] {
+    for (name, limit) in [("deliveryLimit", options.delivery_limit), ("retentionBytes", options.retention_bytes), ("deadLetterRetentionSeconds", options.dead_letter_retention_s)] {
         if limit > 0 {
             member(body, name).signed(limit);
         }
@@ -577,7 +583,7 @@ mod tests {
             "retryLimit":2,"delayedProcessing":3,"windowBuffer":4,"minPopWaitTime":5,"dedupWindowSeconds":6,
             "retentionSeconds":7,"completedRetentionSeconds":8,"maxWaitTimeSeconds":9,"priority":10,"ttl":11,
             "maxSize":12,"retryDelay":13,"retentionSinkHoldMaxSeconds":14,"deliveryLimit":15,"deadLetterQueue":false,
-            "leaseMode":"message",
+            "leaseMode":"message","deadLetterRetentionSeconds":21,
             "retentionBytes":16000000000,"backoffMs":17,"backoffFactor":18,"backoffMaxMs":19,"backoffJitterPercent":20,
             "dlqAfterMaxRetries":false,"encryptionEnabled":true,"retentionEnabled":true,"retentionSinkHold":true}}"#;
         let patch = patch(parse_configure(body, 8).expect("a configuration")).expect("a patch");
@@ -592,6 +598,7 @@ mod tests {
                 has_message_leases: true,
                 retry_limit: 2,
                 delivery_limit: 15,
+                dead_letter_retention_s: 21,
                 delayed_s: 3,
                 window_buffer_s: 4,
                 min_pop_wait_ms: 5,

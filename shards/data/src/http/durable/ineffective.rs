@@ -73,6 +73,7 @@ fn append_defaults(body: &mut Vec<u8>, options: &QueueOptions) {
     let numbers = [
         ("deliveryLimit", options.delivery_limit <= 0, 0),
         ("retentionBytes", options.retention_bytes <= 0, 0),
+        ("deadLetterRetentionSeconds", options.dead_letter_retention_s <= 0, 0),
         ("backoffMs", backoff.first_ms.is_none(), 0),
         ("backoffFactor", backoff.is_on() && backoff.factor.is_none(), backoff.growth_factor()),
         ("backoffMaxMs", backoff.is_on() && backoff.max_ms.is_none(), backoff.ceiling_ms()),

@@ -633,6 +633,12 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
                 "The age at which a message is removed if every group has consumed it.",
             ),
             field(
+                "deadLetterRetentionSeconds",
+                Integer(0),
+                "The time after its failure at which a dead letter is removed. 0, the default, keeps it. \
+                 Any other value needs the store feature `job-control`.",
+            ),
+            field(
                 "maxWaitTimeSeconds",
                 Integer(0),
                 "The age at which a message is removed, even without `retentionEnabled`. 0, the default, keeps it. \

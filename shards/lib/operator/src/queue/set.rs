@@ -22,6 +22,7 @@ const DURABLE_OPTIONS: &[&str] = &[
     "backoffMs",
     "completedRetentionSeconds",
     "deadLetterQueue",
+    "deadLetterRetentionSeconds",
     "dedupWindowSeconds",
     "delayedProcessing",
     "deliveryLimit",

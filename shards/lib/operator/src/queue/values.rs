@@ -90,6 +90,7 @@ pub(super) fn warn_of_readings(assignments: &[(String, Value)], options: &Value)
             "retentionSeconds" | "completedRetentionSeconds" if number == Some(0) => {
                 "of 0 is read as no limit, not as removal at once"
             }
+            "deadLetterRetentionSeconds" if *value == 0 => "of 0 is read as no limit, not as removal at once",
             _ => continue,
         };
         note(&format!("{name} {warning}"));

@@ -1,6 +1,6 @@
 //! Moves the starts of logs: by age, by size, or to given offsets. [`super::reclaim`] frees the space below them.
 //!
-//! No start passes the last stable offset.
+//! No start passes the last stable offset. A step by age also removes old dead letters.
 
 use queen_model::{
     id::PartitionId,
@@ -8,11 +8,12 @@ use queen_model::{
     row::QUEUE_MODE,
     store::AdminOutcome,
 };
-use queen_storage::{facade::positions, jumps, options_text, retention::SUBTRACTED_SEGMENTS_MAX};
+use queen_storage::{facade::positions, jumps, options_text, retention::{SUBTRACTED_SEGMENTS_MAX, step_bytes}};
 use tokio_postgres::{Row, types::Type};
 
 use super::{
     lookup::{has_no_cursor, offset_at_time, queue_by_id, segments_from},
+    reclaim::fits_step,
     values::{Id, count, get, id, partition_from},
 };
 use crate::connection::session::{QueryError, Session, Sql};
@@ -77,6 +78,30 @@ const EXPIRED: Sql = Sql {
     types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8, Type::INT8, Type::TEXT, Type::TEXT_ARRAY, Type::TEXT],
 };
 
+/// Removes at most `$3` dead letters, and about `$5` bytes, that are `$4` old, from the first `$3` partitions behind the number
+/// `$2`. Returns the number behind which more may follow, or null. A letter that a redrive has locked is left to that.
+const OLD_LETTERS: Sql = Sql {
+    text: concat!(
+        "WITH page AS MATERIALIZED (
+            SELECT id, number FROM queen.partition WHERE queue_id = $1 AND number > $2 ORDER BY number LIMIT $3),
+        found AS MATERIALIZED (
+            SELECT s.number, s.at, ",
+        fits_step!("$5"),
+        " AS fits FROM (
+                SELECT p.number, d.at, d.bytes FROM page p CROSS JOIN LATERAL (
+                    SELECT ctid AS at, octet_length(record) AS bytes FROM queen.dead_letter
+                    WHERE partition_id = p.id AND failed_us <= (extract(epoch FROM now()) * 1000000)::int8 - $4
+                    ORDER BY failed_us, id LIMIT $3 FOR UPDATE SKIP LOCKED) d
+                LIMIT $3) s),
+        gone AS (DELETE FROM queen.dead_letter WHERE ctid = ANY(ARRAY(SELECT at FROM found WHERE fits)))
+        SELECT coalesce(
+            (SELECT min(number) - 1 FROM found WHERE NOT fits),
+            (SELECT max(number) - 1 FROM found HAVING count(*) = $3),
+            (SELECT max(number) FROM page HAVING count(*) = $3))"
+    ),
+    types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8, Type::INT8],
+};
+
 const OPTIONS: Sql = Sql { text: concat!("SELECT options FROM ", queue_by_id!("$1"), " q"), types: &[Type::UUID] };
 
 /// Measures at most `$3` more segments of each partition, and finds its new start: the first segment behind which less
@@ -137,6 +162,10 @@ const ADVANCE: Sql = Sql {
 };
 
 pub(crate) async fn retain(session: &Session, step: &Retain) -> Result<AdminOutcome, QueryError> {
+    let letters_after = remove_old_letters(session, step).await?;
+    if step.age_us.or(step.consumed_age_us).is_none() {
+        return Ok(AdminOutcome::Retained { starts: Vec::new(), resume_after: letters_after, jumps: None });
+    }
     let (after, limit) = (step.after.cast_signed(), i64::from(step.limit));
     let holds = positions::holds(session, step).await?;
     let offsets: serde_json::Value = holds.iter().map(|(id, hold)| (id.to_string(), hold.offset)).collect();
@@ -155,7 +184,15 @@ pub(crate) async fn retain(session: &Session, step: &Retain) -> Result<AdminOutc
     }
     let starts = advance_to_found(session, &rows).await?;
     let jumps = jumps::of_removal(session, step.queue, &starts).await?;
-    Ok(AdminOutcome::Retained { starts, resume_after, jumps })
+    Ok(AdminOutcome::Retained { starts, resume_after: resume_after.into_iter().chain(letters_after).min(), jumps })
+}
+
+/// Returns the number of the partition after which the next step goes on.
+async fn remove_old_letters(session: &Session, step: &Retain) -> Result<Option<u64>, QueryError> {
+    let Some(age_us) = step.letter_age_us else { return Ok(None) };
+    let (after, limit, bytes) = (step.after.cast_signed(), i64::from(step.limit), step_bytes(step.limit).cast_signed());
+    let next = session.first(&OLD_LETTERS, &[&Id(step.queue), &after, &limit, &age_us, &bytes], |row| get(row, 0)).await?;
+    Ok(next.flatten().map(i64::cast_unsigned))
 }
 
 pub(crate) async fn trim(session: &Session, step: &Trim) -> Result<Option<Trimmed>, QueryError> {

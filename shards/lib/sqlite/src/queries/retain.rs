@@ -1,6 +1,6 @@
 //! Moves the starts of logs: by age, by size, or to given offsets. [`super::reclaim`] frees the space below them.
 //!
-//! No start passes the last stable offset.
+//! No start passes the last stable offset. A step by age also removes old dead letters.
 
 use queen_model::{
     id::{PartitionId, QueueId},
@@ -12,7 +12,7 @@ use queen_model::{
 use queen_storage::{
     facade::{positions, positions::Hold},
     jumps, options_text,
-    retention::SUBTRACTED_SEGMENTS_MAX,
+    retention::{SUBTRACTED_SEGMENTS_MAX, step_bytes},
 };
 use rusqlite::{Connection, Result, Row, params};
 
@@ -40,6 +40,10 @@ const CONSUMED: &str = "
 const SEGMENTS: &str = "SELECT next, stamp_us, coalesce(bytes, length(data)) FROM segment
     WHERE partition_id = ?1 AND next > ?2
     AND base >= coalesce((SELECT max(base) FROM segment WHERE partition_id = ?1 AND base <= ?2), 0) ORDER BY base";
+
+/// The oldest `?3` dead letters of the partition `?1` that were dead at the time `?2`. No record is read for its length.
+const OLD_LETTERS: &str = "SELECT rowid, length(record) FROM dead_letter INDEXED BY dead_letter_failed
+    WHERE partition_id = ?1 AND failed_us <= ?2 ORDER BY failed_us, id LIMIT ?3";
 
 struct Partition {
     id: PartitionId,
@@ -71,6 +75,31 @@ struct Run {
     segments: u32,
 }
 
+/// How much a step may still remove of dead letters.
+struct LetterBudget {
+    letters: u32,
+    bytes: u64,
+}
+
+impl LetterBudget {
+    fn is_spent(&self) -> bool {
+        self.letters == 0 || self.bytes == 0
+    }
+
+    /// Removes the letters of a partition that were dead at a time, the oldest first.
+    fn remove_old(&mut self, connection: &Connection, partition: PartitionId, until_us: i64) -> Result<()> {
+        let of_row = |row: &Row<'_>| Ok((row.get::<_, i64>(0)?, columns::count(row, 1)?));
+        for (rowid, bytes) in connection.all(OLD_LETTERS, params![partition.0, until_us, self.letters], of_row)? {
+            if self.is_spent() {
+                break;
+            }
+            connection.change("DELETE FROM dead_letter WHERE rowid = ?1", [rowid])?;
+            (self.letters, self.bytes) = (self.letters - 1, self.bytes.saturating_sub(bytes));
+        }
+        Ok(())
+    }
+}
+
 /// Adds the starts that it moves to `starts`. Returns the number of the partition after which the next step goes on.
 pub(crate) fn retain(
     connection: &Connection,
@@ -89,6 +118,7 @@ pub(crate) fn retain(
     let has_queue_mode = step.consumed_age_us.is_some() && queue_mode::is_used(connection, step.queue)?;
     // All writes wait for the step, so its partitions share the limit.
     let mut segments_left = step.limit;
+    let mut letters_left = LetterBudget { letters: step.limit, bytes: step_bytes(step.limit) };
     for partition in &page {
         let hold = holds.remove(&partition.id).unwrap_or_default();
         let consumed = if step.consumed_age_us.is_some() {
@@ -104,7 +134,10 @@ pub(crate) fn retain(
             starts.push(partition.move_start(connection, expired.next, Some(expired.bytes))?);
         }
         segments_left -= expired.segments;
-        if segments_left == 0 {
+        if let Some(age_us) = step.letter_age_us {
+            letters_left.remove_old(connection, partition.id, now_us.saturating_sub(age_us))?;
+        }
+        if segments_left == 0 || letters_left.is_spent() {
             return Ok(Some(partition.number - 1));
         }
     }

@@ -80,6 +80,8 @@ pub enum Number {
     RetryLimit,
     /// `deliveryLimit`: a count; 0 is no limit.
     DeliveryLimit,
+    /// `deadLetterRetentionSeconds`: seconds; 0 is no limit.
+    DeadLetterRetentionS,
     /// `delayedProcessing`: seconds.
     DelayedS,
     /// `windowBuffer`: seconds.
@@ -159,10 +161,11 @@ const SIGNED: Range = Range::Within(-SECONDS_MAX, SECONDS_MAX, "a whole number o
 /// The longest that a pop may wait for more messages, in milliseconds.
 const MIN_POP_WAIT_MAX_MS: i64 = 60_000;
 
-const NUMBERS: [(&str, Number, Range); 22] = [
+const NUMBERS: [(&str, Number, Range); 23] = [
     ("leaseTime", Number::LeaseS, FROM_1),
     ("retryLimit", Number::RetryLimit, SIGNED),
     ("deliveryLimit", Number::DeliveryLimit, COUNT),
+    ("deadLetterRetentionSeconds", Number::DeadLetterRetentionS, COUNT),
     ("delayedProcessing", Number::DelayedS, COUNT),
     ("windowBuffer", Number::WindowBufferS, COUNT),
     ("minPopWaitTime", Number::MinPopWaitMs, Range::Clamped(0, MIN_POP_WAIT_MAX_MS)),

@@ -462,7 +462,7 @@ impl Subject<'_> {
                 SurveyPartitions { page: SurveyPage { after: (self.queue(), 0), limit, measured: vec![], only: None } },
             )
             .await;
-        let retain = Retain { queue: self.queue(), after: 0, age_us: None, consumed_age_us: Some(i64::MAX / 2), limit };
+        let retain = Retain { queue: self.queue(), after: 0, age_us: None, consumed_age_us: Some(i64::MAX / 2), letter_age_us: None, limit };
         self.meter.admin(self.width, Admin::Retain(retain)).await;
         self.meter.load(self.width, Load::FacadeUse(group.clone())).await;
         self.meter.query(self.width, GetCommitted { group: group.clone(), queue: Some(self.queue()) }).await;
@@ -654,7 +654,7 @@ impl Subject<'_> {
         meter.admin(OTHERS, step.clone()).await;
         meter.admin(1, step).await;
         let (age_us, consumed_age_us) = (Some(1 << 50), Some(1 << 50));
-        let step = Retain { queue: wide.id, after: long.number - 1, age_us, consumed_age_us, limit: 100 };
+        let step = Retain { queue: wide.id, after: long.number - 1, age_us, consumed_age_us, letter_age_us: None, limit: 100 };
         meter.admin(100, Admin::Retain(step)).await;
     }
 
@@ -670,7 +670,7 @@ impl Subject<'_> {
 
     async fn removals(&self) {
         let (meter, rig) = (self.meter, self.meter.rig);
-        let step = Retain { queue: self.queue(), after: 0, age_us: Some(0), consumed_age_us: Some(0), limit: 1000 };
+        let step = Retain { queue: self.queue(), after: 0, age_us: Some(0), consumed_age_us: Some(0), letter_age_us: None, limit: 1000 };
         meter.admin(self.width, Admin::Retain(step)).await;
         meter.admin(self.all_segments(), Admin::Reclaim { limit: 1000 }).await;
         rig.sql(

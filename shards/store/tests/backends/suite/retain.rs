@@ -39,7 +39,7 @@ pub async fn step(rig: &Rig, partition: &PartitionRow, age_h: Option<i64>, consu
         after: 0,
         age_us: hours(age_h),
         consumed_age_us: hours(consumed_h),
-        limit: 100,
+        letter_age_us: None, limit: 100,
     };
     rig.admin(Admin::Retain(retain)).await
 }
@@ -144,7 +144,7 @@ pub async fn limited_steps_go_on_until_every_partition_is_done(rig: &Rig) {
     }
     let (mut removed, mut next) = (0, Some(0));
     while let Some(after) = next {
-        let retain = Retain { queue, after, age_us: Some(0), consumed_age_us: None, limit: 2 };
+        let retain = Retain { queue, after, age_us: Some(0), consumed_age_us: None, letter_age_us: None, limit: 2 };
         let AdminOutcome::Retained { starts, resume_after, .. } = rig.admin(Admin::Retain(retain)).await else {
             panic!("retained")
         };

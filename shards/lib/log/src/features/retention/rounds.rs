@@ -44,13 +44,14 @@ impl Rounds {
     }
 }
 
-/// The first step in a queue, or `None` if it keeps messages of any age. Each step gets its limit when it starts.
+/// The first step in a queue, or `None` if it keeps messages and dead letters of any age. Each step gets its limit when it starts.
 fn first_step(queue: &QueueRow) -> Option<Retain> {
     let micros = |seconds: i64| seconds.saturating_mul(1_000_000);
-    let (age_us, consumed_age_us) =
-        (queue.options.age_limit_s().map(micros), queue.options.consumed_age_limit_s().map(micros));
-    let step = Retain { queue: queue.id, after: 0, age_us, consumed_age_us, limit: 0 };
-    (age_us.is_some() || consumed_age_us.is_some()).then_some(step)
+    let options = &queue.options;
+    let ages_s = [options.age_limit_s(), options.consumed_age_limit_s(), options.letter_age_limit_s()];
+    let [age_us, consumed_age_us, letter_age_us] = ages_s.map(|age_s| age_s.map(micros));
+    let step = Retain { queue: queue.id, after: 0, age_us, consumed_age_us, letter_age_us, limit: 0 };
+    ages_s.iter().any(Option::is_some).then_some(step)
 }
 
 fn prune(limit: u32) -> Work {
