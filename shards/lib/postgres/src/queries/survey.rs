@@ -138,6 +138,7 @@ impl Run<SurveyPartitions> for Db<'_> {
         let mut found = SurveyFindings { groups, bytes, end };
         positions::survey(session, page, &mut found).await?;
         count_in_survey(session, ids.iter().zip(&queues).map(|(id, queue)| (id.0, queue.0)), &mut found.groups).await?;
+        super::groups::mark_paused(session, &mut found).await?;
         Ok(found)
     }
 }
@@ -174,6 +175,7 @@ fn group(row: &Row) -> Result<GroupFindings, QueryError> {
             pending: count(row, 5)?,
             dead: count(row, 7)?,
             unfinished: Unfinished::all_due(count(row, 8)?),
+            is_paused: false,
         },
     })
 }

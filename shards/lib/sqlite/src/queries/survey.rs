@@ -119,6 +119,7 @@ impl Run<SurveyPartitions> for FileReader<'_> {
         positions::survey(&self.file(), page, &mut found).await?;
         let surveyed = partitions.iter().take_while(|of| Some((of.queue, of.number)) <= last);
         count_in_survey(&self.file(), surveyed.map(|of| (Uuid(of.id), of.queue)), &mut found.groups).await?;
+        super::groups::mark_paused(connection, &mut found)?;
         Ok(found)
     }
 }
@@ -178,6 +179,7 @@ fn group(row: &Row<'_>, partition: &Partition, now_us: i64) -> Result<GroupFindi
             pending: columns::count(row, 2)?,
             dead: columns::count(row, 4)?,
             unfinished: Unfinished::all_due(columns::count(row, 5)?),
+            is_paused: false,
         },
     })
 }
