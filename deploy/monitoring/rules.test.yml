@@ -582,6 +582,23 @@ tests:
               summary: A message of orders has waited 10m 0s for billing
               description: See `queen group lag`. Check that the group's consumers run and acknowledge, or add some.
 
+  - name: QueenPartitionFull ignores a partition that is full for a moment
+    interval: 1m
+    input_series:
+      - series: 'queen_durable_full_partitions{job="queen", queue="orders", group="billing"}'
+        values: 0 1x10
+      - series: 'queen_durable_full_partitions{job="queen", queue="orders", group="audit"}'
+        values: 0 1 0 0 0 1 0x5
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenPartitionFull", alertstate="firing"}
+        eval_time: 2m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenPartitionFull", alertstate="firing"}
+        eval_time: 5m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenPartitionFull", alertstate="firing", severity="warning", job="queen", queue="orders", group="billing"}'
+            value: 1
+
   - name: QueenDeadLetters ignores old ones, and a redrive
     interval: 1m
     input_series:

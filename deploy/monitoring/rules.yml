@@ -236,6 +236,15 @@ groups:
         annotations:
           summary: "A message of {{ $labels.queue }} has waited {{ $value | humanizeDuration }} for {{ $labels.group }}"
           description: See `queen group lag`. Check that the group's consumers run and acknowledge, or add some.
+      - alert: QueenPartitionFull
+        expr: max by (job, tenant, queue, group) (queen_durable_full_partitions) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "A partition of {{ $labels.queue }} is full, and delivers only retries to {{ $labels.group }}"
+          description: >-
+            It has 2,000 unfinished messages. `queen group show` lists who holds them. Release the leases of workers that
+            hang, or spread the messages over more partitions.
       - alert: QueenDeadLetters
         expr: max by (job, tenant, queue, group) (delta(queen_durable_dead_letters[15m])) > 0
         labels: {severity: warning}

@@ -53,6 +53,9 @@ class Scraped(TlsBroker):
         self.send("/api/v1/ephemeral/pop?queue=jobs&autoAck=true")
         self.send("/api/v1/push", {"items": [{"queue": "bills", "payload": 1}]})
         self.send("/api/v1/pop/queue/bills?consumerGroup=billing&subscriptionMode=all&autoAck=true")
+        self.send("/api/v1/configure", {"queue": "thumbnails", "options": {"leaseMode": "message"}})
+        self.send("/api/v1/push", {"items": [{"queue": "thumbnails", "payload": 1}]})
+        self.send("/api/v1/pop/queue/thumbnails")
         self._wire.append(batch(b"1"))
         Group(self._wire).commit({0: 1})
         with pytest.raises(urllib.error.HTTPError):
