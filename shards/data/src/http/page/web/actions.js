@@ -1,4 +1,4 @@
-// Redrive, release and seek: what each tells the reader, and its request. The broker decides who may do them.
+// The actions on a queue: what each tells the reader, and its request. The broker decides who may do them.
 
 /** @import { ErrorCount, ErrorCounts, Lease, Redriven } from "./answers.js" */
 /** @import { Address } from "./links.js" */
@@ -7,6 +7,8 @@ import { path, post } from "./api.js";
 import { propose } from "./dialog.js";
 import { element } from "./dom.js";
 import * as format from "./format.js";
+
+const UNITS_S = { Days: 86_400, Hours: 3600, Minutes: 60, Seconds: 1 };
 
 /** @param {Address} address */
 function queueFacts({ name, tenant }) {
@@ -21,6 +23,8 @@ function select(choices) {
 /** @param {Address} address @param {Lease} lease */
 export function proposeRelease(address, lease) {
   const { id, group, holder, messages, takenAt } = lease;
+  const held = lease.partitions.filter((partition) => partition.messages > 0);
+  const letter = select([["", "None"], ...held.map(({ partition }, at) => [String(at), `The first message in ${partition}`])]);
   propose({
     title: "Release this lease?",
     verb: "Release",
@@ -31,14 +35,71 @@ export function proposeRelease(address, lease) {
       ["Held by", format.holder(holder)],
       ["Since", format.clock(Date.parse(takenAt))],
     ],
+    fields: held.length > 0 ? [["Dead letter", letter]] : [],
     effect: () =>
-      `${format.counted(messages, "message")} will be delivered again, and the group's cursor stays where it is. ` +
+      (letter.value ? "That message will become a dead letter. " : "") +
+      `${format.counted(messages - (letter.value ? 1 : 0), "message")} will be delivered again. ` +
       "If the worker is still running, its acks will be refused, and its work may be done twice.",
     async run() {
       const route = path`consumer-groups/${group}/queues/${address.name}/leases/${id}/release`;
-      const done = await post(route, {}, address.tenant);
-      if (!done.released) return "The lease had already ended. Nothing was changed.";
-      return `Released ${format.counted(done.messages, "message")}.`;
+      const chosen = letter.value ? held[Number(letter.value)] : null;
+      const body = chosen ? { dlq: true, partition: chosen.partition, firstOffset: chosen.firstOffset } : {};
+      const done = await post(route, body, address.tenant);
+      if (!done.released) return "The lease had already ended or changed. Nothing was released.";
+      const released = `Released ${format.counted(done.messages, "message")}.`;
+      if (!chosen) return released;
+      if (done.deadLetter) return `${released} Offset ${done.deadLetter.offset} is a dead letter.`;
+      const cause = done.deadLetter === null ? "the message was gone" : "the broker that answered runs an older release";
+      return `${released} No dead letter was made, because ${cause}.`;
+    },
+  });
+}
+
+/** @param {Address} address @param {string[]} groups @param {boolean} pauses Otherwise it resumes. */
+export function proposePause(address, groups, pauses) {
+  const group = select(groups.map((name) => [name, format.group(name)]));
+  const verb = pauses ? "Pause" : "Resume";
+  propose({
+    title: `${verb} a group?`,
+    verb,
+    facts: queueFacts(address),
+    fields: [["Group", group]],
+    effect: () =>
+      pauses
+        ? "The group will get no messages of this queue until it is resumed. Its workers can still ack what they hold."
+        : "The group will get this queue's messages again.",
+    async run() {
+      await post(path`consumer-groups/${group.value}/queues/${address.name}/${verb.toLowerCase()}`, {}, address.tenant);
+      return `${verb}d ${format.group(group.value)}.`;
+    },
+  });
+}
+
+/** @param {Address} address @param {string} queueId @param {number} currentS The queue's `deadLetterRetentionSeconds`. */
+export function proposeLetterRetention(address, queueId, currentS) {
+  const unit = select([["0", "Never"], ...Object.entries(UNITS_S).map(([name, seconds]) => [String(seconds), name])]);
+  const count = Object.assign(element("input"), { type: "number", min: "1", required: true });
+  const unitS = currentS && (Object.values(UNITS_S).find((seconds) => currentS % seconds === 0) ?? 1);
+  Object.assign(unit, { value: String(unitS), oninput: () => (count.disabled = unit.value === "0") });
+  Object.assign(count, { value: String(unitS ? currentS / unitS : 7), disabled: !unitS });
+  const wantedS = () => Number(count.value) * Number(unit.value);
+  propose({
+    title: "Let dead letters expire?",
+    verb: "Save",
+    facts: queueFacts(address),
+    fields: [
+      ["Expire after", unit],
+      ["How many", count],
+    ],
+    effect: () =>
+      wantedS() > 0
+        ? `Dead letters will be deleted for good ${format.counted(wantedS(), "second")} after their failure, also the present ones.`
+        : "Dead letters will stay until somebody redrives or deletes them.",
+    async run() {
+      const body = { queue: address.name, ifQueueId: queueId, options: { deadLetterRetentionSeconds: wantedS() } };
+      const { options } = await post("configure", body, address.tenant);
+      const isIgnored = "leaseTime" in options && (options.deadLetterRetentionSeconds ?? 0) !== wantedS();
+      return isIgnored ? "Nothing was changed, because the broker that answered runs an older release." : "Saved.";
     },
   });
 }

@@ -27,6 +27,7 @@ export interface LiveGroup {
   lag: number;
   oldestAgeMs: number | null;
   deadLetters: number | null;
+  paused?: true;
 }
 
 export interface SlaWindow {
@@ -225,6 +226,7 @@ export interface Counts {
 
 /** GET /api/v1/resources/queues/:queue */
 export interface DurableQueue {
+  id: string;
   options?: Record<string, unknown>;
   ineffectiveOptions?: Record<string, string>;
   defaultOptions?: Record<string, unknown>;
@@ -258,7 +260,7 @@ export interface Lease {
   expiresInMs: number;
   messages: number;
   partitionCount: number;
-  partitions: { partition: string }[];
+  partitions: { partition: string; firstOffset: number | null; messages: number }[];
   holder: { broker: string; protocol: string; address: string | null; user: string | null; client: string | null } | null;
 }
 
@@ -308,6 +310,7 @@ export interface DurableGroup {
   queueName: string;
   totalLag: number;
   maxTimeLag: number;
+  paused?: true;
   unfinished?: Unfinished;
 }
 

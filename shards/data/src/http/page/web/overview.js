@@ -70,7 +70,7 @@ const queues = new Table(byId("queues"), {
 const groups = new Table(byId("groups"), {
   key: (row) => [row.tenant, row.kind, row.queue, row.group],
   columns: [
-    { title: "Group", style: "name", text: (row) => format.group(row.group) },
+    { title: "Group", style: "name", text: (row) => format.group(row.group), tag: (row) => (row.paused ? "paused" : "") },
     {
       title: "Queue",
       style: "name",

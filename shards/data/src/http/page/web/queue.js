@@ -4,7 +4,7 @@
 /** @import { DurableGroup, DurableQueue, EphemeralDepth, Kind, Page, Timer, Unfinished } from "./answers.js" */
 /** @import { Address } from "./links.js" */
 
-import { proposeSeek } from "./actions.js";
+import { proposeLetterRetention, proposePause, proposeSeek } from "./actions.js";
 import { asApiError, get, path } from "./api.js";
 import { Figures, addRemark, byId, element, isSelected, setText } from "./dom.js";
 import * as format from "./format.js";
@@ -17,11 +17,12 @@ import { watchTraffic } from "./traffic.js";
 import { clearTrends } from "./trends.js";
 import { Watch } from "./watch.js";
 
-/** @typedef {{name: string, tag: string, lag: number, ageMs: number | null, isKafka?: boolean}} Group */
+/** @typedef {{name: string, tag: string, lag: number, ageMs: number | null, isKafka?: boolean, isPaused?: boolean}} Group */
 /** @typedef {{name: string, pending: number}} Partition */
 /**
  * @typedef {object} Reading
  * @property {Kind} kind
+ * @property {string} [id] That of a durable queue.
  * @property {string[][]} totals
  * @property {Group[]} groups
  * @property {Partition[]} partitions
@@ -43,7 +44,7 @@ const options = new Figures(byId("queue-options").appendChild(element("dl", "opt
 const groups = new Table(byId("queue-groups"), {
   key: (row) => [row.name],
   columns: [
-    { title: "Group", style: "name", text: (row) => format.group(row.name), tag: (row) => (row.isKafka ? "Kafka" : row.tag) },
+    { title: "Group", style: "name", text: (row) => format.group(row.name), tag: groupTag },
     { title: "Lag", style: "number", text: (row) => format.shortCount(row.lag) },
     {
       title: "Oldest",
@@ -104,13 +105,30 @@ const durablePanels = [
   watchErrors(() => knownGroups.slice(0, ROWS_MAX).map(({ name }) => name)),
 ];
 
+/** @param {Group} group */
+function groupTag({ isKafka, isPaused, tag }) {
+  return [isKafka && "Kafka", isPaused && "paused", tag].filter(Boolean).join(", ");
+}
+
+/** Shows the buttons beside the titles of panels. @param {Reading} reading @param {Address} address */
+function offerActions({ id = "", groups, options }, address) {
+  /** @param {string} button @param {boolean} applies @param {() => void} onclick */
+  const offer = (button, applies, onclick) => Object.assign(byId(button), { hidden: !id || !applies, onclick });
+  for (const pauses of [true, false]) {
+    const names = groups.filter(({ isPaused }) => !isPaused === pauses).map(({ name }) => name);
+    offer(pauses ? "pause-group" : "resume-group", names.length > 0, () => proposePause(address, names, pauses));
+  }
+  const retentionS = options?.deadLetterRetentionSeconds;
+  offer("expire-letters", retentionS !== undefined, () => proposeLetterRetention(address, id, Number(retentionS)));
+}
+
 /** Shows a queue, or none. @param {Address | null} address */
 export function showQueue(address) {
   view.hidden = address === null;
   delete view.dataset.kind;
   totals.clear();
   clearTrends();
-  byId("queue-options").hidden = true;
+  for (const id of ["queue-options", "pause-group", "resume-group", "expire-letters"]) byId(id).hidden = true;
   setText(byId("queue-name"), address?.name ?? "");
   setText(byId("queue-kind"), "");
   for (const panel of durablePanels) panel.open(null);
@@ -131,6 +149,7 @@ function openPanels(address, kind) {
 function showReading(reading, address) {
   knownGroups = reading.groups.sort((one, other) => other.lag - one.lag);
   if (!view.dataset.kind) openPanels(address, reading.kind);
+  offerActions(reading, address);
   byId("queue-members").hidden = !knownGroups.some(({ isKafka }) => isKafka);
   const tenant = address.tenant ? ` of tenant ${address.tenant}` : "";
   setText(byId("queue-kind"), `${reading.kind} queue${tenant}, as of ${format.clock(Date.now())}`);
@@ -238,6 +257,7 @@ async function readDurable({ name, tenant }) {
     .join(", ");
   return {
     kind: "durable",
+    id: queue.id,
     totals: [
       ["Pending", format.count(queue.totals.pending)],
       ["Leased", format.count(queue.totals.processing)],
@@ -253,6 +273,7 @@ async function readDurable({ name, tenant }) {
         name: sum.name,
         tag: "",
         isKafka: sum.kind === "kafka",
+        isPaused: sum.paused,
         lag: sum.totalLag,
         ageMs: sum.totalLag > 0 ? sum.maxTimeLag * 1000 : null,
       })),
