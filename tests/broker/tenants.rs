@@ -471,6 +471,9 @@ impl Actor {
                 let (route, target) =
                     (format!("{groups}/:group/queues/:queue"), format!("{groups}/{group}/queues/{queue}"));
                 self.send("POST", &format!("{route}/seek"), &format!("{target}/seek"), &to_end);
+                for action in ["pause", "resume"] {
+                    self.send("POST", &format!("{route}/{action}"), &format!("{target}/{action}"), &Value::Null);
+                }
                 let release = format!("{target}/leases/{:032}/release", 0);
                 self.send("POST", &format!("{route}/leases/:id/release"), &release, &Value::Null);
                 let leases = "/api/v1/resources/queues/:queue/leases";

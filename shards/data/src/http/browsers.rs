@@ -29,7 +29,10 @@ impl Edge {
         // A proxy may have CORS rules of its own.
         let is_trusted = request.authorization.is_some_and(is_bearer) || origins.is_none() && from.is_forwarded;
         // But forms get past those, and a proxy may turn a cookie into a token. JSON shows that a preflight has passed.
-        let needs_preflight = matches!(route, Route::Redrive | Route::ReleaseLease | Route::SeekGroup);
+        let needs_preflight = matches!(
+            route,
+            Route::Redrive | Route::ReleaseLease | Route::SeekGroup | Route::PauseGroup | Route::ResumeGroup
+        );
         if is_trusted && (from.is_json || !needs_preflight) { Ok(()) } else { Err(foreign_origin()) }
     }
 

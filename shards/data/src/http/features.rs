@@ -37,7 +37,9 @@ impl Edge {
                 let (name, remedy) = (feature.name(), feature.remedy());
                 Err(ApiError::bad_request(format!("{what} needs the store feature {name}: {remedy}")))
             }
-            None => Err(ApiError::new(Code::StoreUnavailable, format!("the store cannot tell whether it takes {what}"))),
+            None => {
+                Err(ApiError::new(Code::StoreUnavailable, format!("the store cannot tell whether it takes {what}")))
+            }
         }
     }
 }

@@ -92,7 +92,10 @@ codes! {
     QueueNotFound 404 "queue_not_found" None;
     /// The partition of a seek does not exist, or its queue does not.
     PartitionNotFound 404 "partition_not_found" None;
-    /// The consumer group has live Kafka members, which would not notice a pop, a seek or a `groupOnly` redrive.
+    /// The consumer group to pause or resume has never read the queue, or was deleted there.
+    GroupNotFound 404 "group_not_found" None;
+    /// The consumer group has live Kafka members, which would not notice a pop, a seek or a `groupOnly` redrive. Or
+    /// it cannot be paused, because it is a Kafka group other than a share group.
     KafkaMembers 409 "kafka_members" None;
     /// The request has `ifAbsent`, and the durable queue exists. Nothing was changed.
     QueueExists 409 "queue_exists" None;

@@ -22,6 +22,8 @@ pub struct Backlog {
     pub dead: u64,
     /// Those of its pending messages that are in spans.
     pub unfinished: Unfinished,
+    /// Whether it is paused, or any of the groups of a sum.
+    pub is_paused: bool,
 }
 
 impl Backlog {
@@ -31,6 +33,7 @@ impl Backlog {
         self.pending += other.pending;
         self.dead += other.dead;
         self.unfinished += other.unfinished;
+        self.is_paused |= other.is_paused;
     }
 }
 

@@ -51,6 +51,8 @@ pub struct GroupLag {
     pub queue: QueueLag,
     /// Its dead letters. Ephemeral queues have none.
     pub dead_letters: u64,
+    /// Whether it is paused. That of an ephemeral queue never is.
+    pub is_paused: bool,
 }
 
 impl QueueLag {
@@ -151,7 +153,10 @@ mod tests {
         let now = Instant::now();
         let parts = [None, Some(now + Duration::from_secs(1)), Some(now)].map(|oldest| {
             let part = queue("q", oldest);
-            Ranking::of([&part], [&GroupLag { name: "g".into(), queue: part.clone(), dead_letters: 0 }])
+            Ranking::of(
+                [&part],
+                [&GroupLag { name: "g".into(), queue: part.clone(), dead_letters: 0, is_paused: false }],
+            )
         });
         let (ranking, sum) = (Ranking::merged(&parts), QueueLag { messages: 3, ..queue("q", Some(now)) });
         assert_eq!((ranking.groups.len(), &ranking.groups[0].queue), (1, &sum));
@@ -160,8 +165,12 @@ mod tests {
 
     #[test]
     fn a_group_with_dead_letters_comes_before_one_that_is_done() {
-        let group =
-            |name: &str, oldest, dead_letters| GroupLag { name: name.into(), queue: queue("q", oldest), dead_letters };
+        let group = |name: &str, oldest, dead_letters| GroupLag {
+            name: name.into(),
+            queue: queue("q", oldest),
+            dead_letters,
+            is_paused: false,
+        };
         let groups = [group("done", None, 0), group("failed", None, 2), group("late", Some(Instant::now()), 0)];
         let ranking = Ranking::of([], &groups);
         assert_eq!(ranking.groups.iter().map(|group| &*group.name).collect::<Vec<_>>(), ["late", "failed", "done"]);

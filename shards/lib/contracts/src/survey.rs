@@ -1,7 +1,7 @@
 //! Surveys: all partitions of the store are read page by page, to count the backlogs of consumer groups and the bytes
 //! that tenants store.
 
-use std::{fmt::Debug, sync::Arc};
+use std::{collections::BTreeSet, fmt::Debug, sync::Arc};
 
 use queen_ids::TenantId;
 use queen_model::id::QueueId;
@@ -48,6 +48,21 @@ pub struct SurveyFindings {
     pub bytes: Vec<(TenantId, u64)>,
     /// The last partition of the page. `None` if there are no more pages.
     pub end: Option<(QueueId, u64)>,
+}
+
+impl SurveyFindings {
+    /// The queues of its groups, in order.
+    #[must_use]
+    pub fn queues(&self) -> Vec<QueueId> {
+        self.groups.chunk_by(|one, next| one.queue == next.queue).map(|rows| rows[0].queue).collect()
+    }
+
+    /// Marks the groups that are among these.
+    pub fn mark_paused(&mut self, paused: &BTreeSet<(QueueId, Arc<str>)>) {
+        for of in self.groups.iter_mut().filter(|of| paused.contains(&(of.queue, Arc::clone(&of.group)))) {
+            (of.is_known, of.backlog.is_paused) = (true, true);
+        }
+    }
 }
 
 /// A group of a queue, in one or more partitions.

@@ -59,7 +59,12 @@ impl Leaders {
         });
         let mut groups: Vec<_> = found
             .groups()
-            .map(|of| GroupLag { name: of.group.clone(), queue: lag(of.backlog), dead_letters: of.backlog.dead })
+            .map(|of| GroupLag {
+                name: of.group.clone(),
+                queue: lag(of.backlog),
+                dead_letters: of.backlog.dead,
+                is_paused: of.backlog.is_paused,
+            })
             .collect();
         if groups.len() > LISTED_MAX {
             groups = Ranking::of([], &groups).groups;

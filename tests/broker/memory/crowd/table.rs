@@ -324,6 +324,8 @@ pub const ROUTES: &[Route] = routes! {
         site.wide_queue();
         [post("consumer-groups/s#/queues/wide/leases/00000000000000000000000000000000/release", Value::Null)]
     };
+    "group_pause" site => { site.wide_queue(); [post("consumer-groups/__QUEUE_MODE__/queues/wide/pause", Value::Null)] };
+    "group_resume" site => { site.wide_queue(); [post("consumer-groups/__QUEUE_MODE__/queues/wide/resume", Value::Null)] };
     "group_members" => [get("consumer-groups/s#/members")];
     "group_subscription" => [post("consumer-groups/s#/subscription", json!({ "subscriptionTimestamp": "2020-01-01T00:00:00Z" }))];
     "queue_group_delete" => [delete("consumer-groups/s#/queues/large")];

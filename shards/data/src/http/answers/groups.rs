@@ -14,6 +14,8 @@ const KIND: Entry =
 
 const CONFLATION: Entry = always("conflation", Boolean, "Whether it gets only the newest message of each partition.");
 
+pub(super) const PAUSED: Entry = maybe("paused", Is(true), "There while the group is paused on the queue.");
+
 const NAME: Entry = always("consumerGroup", Text, "The group's name.");
 
 const SUCCESS: Entry = always("success", Is(true), "Always true.");
@@ -40,6 +42,7 @@ const LISTED_GROUP: Kind = shape(
         ),
         always("storage", Word(&["segments"]), "How messages are stored."),
         CONFLATION,
+        PAUSED,
         always(
             "subscriptionMode",
             OrNull(&Text),
@@ -67,6 +70,7 @@ const LAGGING_PARTITION: Kind = shape(
         always("lag_hours", Number, "The same in hours."),
         always("oldest_unconsumed_at", OrNull(&Time), "When that message was stored, if that is known."),
         null("last_consumed_at"),
+        PAUSED,
     ],
 );
 
@@ -96,6 +100,7 @@ const IN_QUEUE: Kind = shape(
         maybe("members", Count, "Of a Kafka group: the number of its members."),
         maybe("state", Text, "Of a Kafka group: its state."),
         CONFLATION,
+        PAUSED,
         always("partitions", List(&POSITION), "The partitions."),
     ],
 );
@@ -127,6 +132,12 @@ pub(crate) const MOVED: Kind = shape(
         always("seekToEnd", Boolean, "Whether the seek was to the end."),
         always("targetTimestamp", OrNull(&Time), "The time of a seek by time, or null."),
     ],
+);
+
+pub(crate) const PAUSE_SET: Kind = shape(
+    "GroupPauseSet",
+    "The result of pausing or resuming a consumer group.",
+    &[SUCCESS, NAME, always("queueName", Text, "The queue."), always("paused", Boolean, "Whether it is paused now.")],
 );
 
 pub(crate) const SUBSCRIBED: Kind = shape(

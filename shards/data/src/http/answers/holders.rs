@@ -80,7 +80,11 @@ pub(crate) const RELEASED: Kind = shape(
         always("released", Boolean, "Whether this request has ended the lease. If not, it has changed nothing."),
         always("partitions", Count, "The number of partitions that it held."),
         always("messages", Count, "The number of offsets that it held."),
-        maybe("deadLetter", OrNull(&GIVEN_UP), "With `dlq`: the message, or null if this request has made no dead letter."),
+        maybe(
+            "deadLetter",
+            OrNull(&GIVEN_UP),
+            "With `dlq`: the message, or null if this request has made no dead letter.",
+        ),
     ],
 );
 

@@ -141,6 +141,7 @@ const GROUP: Kind = shape(
         always("lag", Count, "The number of messages that it has yet to consume."),
         OLDEST_AGE,
         always("deadLetters", OrNull(&Count), "The number of its dead letters. Null on an ephemeral queue."),
+        super::groups::PAUSED,
     ],
 );
 

@@ -555,7 +555,11 @@ pub(super) fn append_optional(body: &mut Vec<u8>, options: &QueueOptions) {
     if options.asks_for_direct_writes() {
         member(body, "directWrites").boolean(true);
     }
-    for (name, limit) in [("deliveryLimit", options.delivery_limit), ("retentionBytes", options.retention_bytes), ("deadLetterRetentionSeconds", options.dead_letter_retention_s)] {
+    for (name, limit) in [
+        ("deliveryLimit", options.delivery_limit),
+        ("retentionBytes", options.retention_bytes),
+        ("deadLetterRetentionSeconds", options.dead_letter_retention_s),
+    ] {
         if limit > 0 {
             member(body, name).signed(limit);
         }

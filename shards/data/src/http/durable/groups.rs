@@ -6,7 +6,7 @@ use queen_auth::{Operation, Resource};
 use queen_model::{
     groups::{GroupPosition, GroupSum, GroupsFound, GroupsRequest, GroupsView},
     kafka::groups::Presence,
-    row::QUEUE_MODE,
+    row::{GroupRow, QUEUE_MODE},
 };
 use queen_wire::{
     json::write::{Value, element, member},
@@ -104,6 +104,12 @@ fn seconds(age_us: Option<i64>) -> u64 {
     (age_us.unwrap_or(0) / US_PER_S).unsigned_abs()
 }
 
+fn append_paused(body: &mut Vec<u8>, row: Option<&GroupRow>) {
+    if row.is_some_and(|row| row.is_paused) {
+        member(body, "paused").boolean(true);
+    }
+}
+
 fn append_sum(sum: &GroupSum, kafka: Option<&Presence>, value: Value<'_>) {
     let state = match sum.age_us {
         Some(age_us) if age_us > LAGGING_US => "Lagging",
@@ -127,6 +133,7 @@ fn append_sum(sum: &GroupSum, kafka: Option<&Presence>, value: Value<'_>) {
         }
         member(body, "storage").plain("segments");
         member(body, "conflation").boolean(sum.row.as_ref().is_some_and(|row| row.conflation));
+        append_paused(body, sum.row.as_ref());
         member(body, "subscriptionMode").or_null(sum.row.as_ref(), |value, row| value.text(&row.mode));
         for (name, us) in [
             ("subscriptionTimestamp", sum.row.as_ref().map(|row| row.from_us)),
@@ -151,6 +158,7 @@ fn append_lagging(row: &GroupPosition, kafka: Option<&Presence>, value: Value<'_
         member(body, "lag_hours").json(format!("{:.2}", lag_s as f64 / 3600.0).as_bytes());
         member(body, "oldest_unconsumed_at").or_null(row.oldest_us, Value::time_with_ms);
         member(body, "last_consumed_at").null();
+        append_paused(body, row.row.as_ref());
     });
 }
 
@@ -171,6 +179,7 @@ fn append_by_queue(body: &mut Vec<u8>, found: &GroupsFound) {
                 member(body, "state").text(&kafka.state);
             }
             member(body, "conflation").boolean(first.row.as_ref().is_some_and(|row| row.conflation));
+            append_paused(body, first.row.as_ref());
             member(body, "partitions").elements(|body| {
                 for row in rows {
                     append_position(element(body), row);
@@ -198,7 +207,7 @@ fn append_position(value: Value<'_>, row: &GroupPosition) {
 
 #[cfg(test)]
 mod tests {
-    use queen_model::{groups::PartitionPageKey, id::Uuid, row::GroupRow};
+    use queen_model::{groups::PartitionPageKey, id::Uuid};
 
     use super::*;
 

@@ -6,7 +6,10 @@ use queen_auth::{Operation, Resource};
 use queen_contracts::queries::reads::{GetSnapshot, ListGroups};
 use queen_ids::TenantId;
 use queen_kafka::group::roster::{ListedMember, members_in};
-use queen_model::{kafka::groups::{GroupId, Presence}, leases::truncated_name};
+use queen_model::{
+    kafka::groups::{GroupId, Presence},
+    leases::truncated_name,
+};
 use queen_wire::{
     json::write::{Value, element, member},
     name,
@@ -43,7 +46,11 @@ impl Edge {
     }
 
     /// What the store knows of a group that Kafka's clients have used.
-    pub(super) async fn kafka_presence(&self, tenant: TenantId, group: &Arc<str>) -> Result<Option<Presence>, ApiError> {
+    pub(super) async fn kafka_presence(
+        &self,
+        tenant: TenantId,
+        group: &Arc<str>,
+    ) -> Result<Option<Presence>, ApiError> {
         let listed = self.query(ListGroups { tenant, name: Some(Arc::clone(group)) }).await?;
         Ok(listed.into_iter().find_map(|(_, presence)| presence))
     }

@@ -11,6 +11,7 @@ mod configure;
 mod delete;
 mod fetch;
 mod group_changes;
+mod group_pause;
 mod groups;
 mod holders;
 mod ineffective;

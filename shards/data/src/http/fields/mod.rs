@@ -882,9 +882,17 @@ pub(crate) const SEEK: &[Field] = &[
 
 /// The body of a lease's release.
 pub(crate) const RELEASE: &[Field] = &[
-    field("dlq", Boolean, "True makes a dead letter of the lease's first unfinished message. Without one, nothing is released."),
+    field(
+        "dlq",
+        Boolean,
+        "True makes a dead letter of the lease's first unfinished message. Without one, nothing is released.",
+    ),
     field("partition", Text, "With `dlq`: that message's partition. By default, the lease's first one in the list."),
-    field("firstOffset", Integer(0), "With `dlq`: nothing is released unless the lease still begins at this offset there."),
+    field(
+        "firstOffset",
+        Integer(0),
+        "With `dlq`: nothing is released unless the lease still begins at this offset there.",
+    ),
 ];
 
 /// The body of a change of a subscription.

@@ -88,9 +88,14 @@ pub(super) fn backlogs(page: &mut Page, node: &Node, backlogs: &Backlogs) {
     );
     family(
         "queen_durable_full_partitions",
-        "Partitions that deliver only retries to the group, because 2,000 messages are leased, delayed or due. \
-         Counted at intervals, over all brokers.",
+        "Partitions that deliver only retries to the group, because 2,000 messages are leased or due. Without the store \
+         feature job-control, delayed ones count too. Counted at intervals, over all brokers.",
         |backlog| if_unfinished(backlog, backlog.unfinished.full_cursors),
+    );
+    family(
+        "queen_durable_group_paused",
+        "1 while the consumer group is paused on the queue, and absent otherwise. Counted at intervals, over all brokers.",
+        |backlog| backlog.is_paused.then_some(1.0),
     );
 }
 

@@ -325,13 +325,22 @@ routes! {
         => seek_consumer_group(call), role ReadWrite, audit Line, quota No, rights [Queue(Read), Group(Read)],
         errors [404] SEEK,
         answer Json(&groups::MOVED), 200 r#"{"success":true,"consumerGroup":"billing","queueName":"orders","partitionsUpdated":3,"seekToEnd":false,"targetTimestamp":"2026-11-30T05:00:00Z"}"#;
+    /// Pauses a consumer group on a queue, at all brokers: it gets no messages until it is resumed, while its acks and
+    /// renewals go on. It needs the store feature `job-control`.
+    PauseGroup "group_pause" Durable Post ["/api/v1/consumer-groups/:group/queues/:queue/pause"],
+        => pause_group(call), role ReadWrite, audit Line, quota No, rights [Queue(Read), Group(Read)],
+        answer Json(&groups::PAUSE_SET), 200 r#"{"success":true,"consumerGroup":"billing","queueName":"orders","paused":true}"#;
+    /// Ends the pause of a consumer group on a queue. Its waiting consumers get messages at once.
+    ResumeGroup "group_resume" Durable Post ["/api/v1/consumer-groups/:group/queues/:queue/resume"],
+        => pause_group(call), role ReadWrite, audit Line, quota No, rights [Queue(Read), Group(Read)],
+        answer Json(&groups::PAUSE_SET), 200 r#"{"success":true,"consumerGroup":"billing","queueName":"orders","paused":false}"#;
     /// Lists a queue's live leases, the oldest first, with their holders at any broker, where known.
     Leases "leases" Durable Read ["/api/v1/resources/queues/:queue/leases"], query LEASES, tags [OfPage],
         => list_leases(call), role Read, audit No, quota No, rights [Queue(Describe), Group(Describe), Clearance]
         as "Describe on the queue, and on the group if one is named; it leaves out the groups without Describe",
         answer Json(&holders::LEASES), 200 r#"{"queue":"orders","leases":[{"id":"5be0c1d2a47f9e1300065f0a3c1b2d50","group":"billing","takenAt":"2026-11-30T05:41:44.750Z","ageMs":93000,"expiresAt":"2026-11-30T05:46:44.750Z","expiresInMs":207000,"messages":3,"partitionCount":1,"partitions":[{"partition":"eu","firstOffset":5,"lastOffset":7,"messages":3}],"holder":{"broker":"a","protocol":"http","address":"10.0.0.7:51234","user":"worker","client":null}}],"more":false,"next":null,"missing":[]}"#;
     /// Ends a listed lease without moving its group. Its messages are delivered again at once, without using up an
-    /// attempt.
+    /// attempt. With `dlq`, the first of them becomes a dead letter instead.
     ReleaseLease "lease_release" Durable Post ["/api/v1/consumer-groups/:group/queues/:queue/leases/:id/release"],
         body RELEASE, tags [QueueInPath],
         => release_lease(call), role ReadWrite, audit Line, quota No, rights [Queue(Read), Group(Read)],

@@ -87,6 +87,7 @@ impl Shard {
                 name: Arc::from(&**group),
                 queue: lag(waiting),
                 dead_letters: 0,
+                is_paused: false,
             }));
         }
         Ranking::of(&queues, &groups)

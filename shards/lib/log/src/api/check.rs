@@ -150,6 +150,12 @@ fn check_writes_of(key: OpKey, op: &Op<FeatureOp>, writes: &Writes<'_>, members:
     let claims = writes.pops.iter().filter(|pop| pop.op == key).count();
     assert_eq!(usize::from(op.is_claiming()), claims, "a pop is claiming while a batch has its claims");
     let parts = || writes.appends.iter().flat_map(|append| &append.parts).filter(|part| part.op == key).count();
+    let settles = || {
+        let is_own = |plan: &&&CursorPlan| matches!(plan.purpose, WritePurpose::Ack { op, .. } if op == key);
+        let joiners = writes.cursors.iter().flat_map(|plan| plan.joiners());
+        let joiners = joiners.filter(|joiner| matches!(joiner, Joiner::Acks { op, .. } if *op == key));
+        writes.cursors.iter().filter(is_own).count() + joiners.count()
+    };
     let (committing, planned) = match &op.kind {
         Kind::Push(push) => {
             let left = push.parts.iter().filter(|part| !matches!(part, PartState::Done { .. })).count();
@@ -159,13 +165,8 @@ fn check_writes_of(key: OpKey, op: &Op<FeatureOp>, writes: &Writes<'_>, members:
         Kind::Produce(produce) => {
             (produce.parts.iter().filter(|part| **part == BatchState::Committing).count(), parts())
         }
-        Kind::Ack(ack) => {
-            let is_own = |plan: &&&CursorPlan| matches!(plan.purpose, WritePurpose::Ack { op, .. } if op == key);
-            let committing = ack.groups.iter().filter(|group| group.state == AckState::Committing).count();
-            let joiners = writes.cursors.iter().flat_map(|plan| plan.joiners());
-            let joiners = joiners.filter(|joiner| matches!(joiner, Joiner::Acks { op, .. } if *op == key));
-            (committing, writes.cursors.iter().filter(is_own).count() + joiners.count())
-        }
+        Kind::Ack(ack) => (ack.groups.iter().filter(|group| group.state == AckState::Committing).count(), settles()),
+        Kind::Revoke(revoke) => (revoke.committing(), settles()),
         Kind::Feature(FeatureOp::Transaction(tx)) => {
             (usize::from(tx.stage == Stage::Committing), members.iter().filter(|member| member.op == key).count())
         }

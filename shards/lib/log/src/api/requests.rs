@@ -20,7 +20,7 @@ use crate::{
         transactions::transaction::TransactionOp,
     },
     ops::{AckOp, FetchOp, PushOp, RequeueCause, RequeueOp},
-    pops::{RevokeOp, PopOp, Progress},
+    pops::{PopOp, Progress, RevokeOp},
     rights::required_queues,
     topics::{CreateTopicOp, TopicOp},
 };

@@ -56,6 +56,12 @@ impl RevokeOp {
         self.parts[part].0 = state;
     }
 
+    /// The number of its writes that are planned or in commit.
+    #[cfg(feature = "invariants")]
+    pub(crate) fn committing(&self) -> usize {
+        self.parts.iter().filter(|(state, _)| *state == AckState::Committing).count()
+    }
+
     fn is_done_below(&self, part: usize) -> bool {
         self.parts[..part].iter().all(|(state, _)| *state == AckState::Done)
     }
@@ -88,7 +94,11 @@ impl<F: Feature> Core<F> {
                 }
             }
         }
-        if op.is_done_below(op.parts.len()) { StepResult::Answer(Answer::Revoked(op.sum())) } else { StepResult::Pending }
+        if op.is_done_below(op.parts.len()) {
+            StepResult::Answer(Answer::Revoked(op.sum()))
+        } else {
+            StepResult::Pending
+        }
     }
 
     /// Plans the write in one partition, and returns what that does. `None` if the lease is not there.
@@ -133,6 +143,7 @@ impl<F: Feature> Core<F> {
             after.failures = position.failures_at(after.next);
             after.consumed += row.count_messages_for(run.start..offset + 1, reader);
             self.counters.dead += 1;
+            self.groups[group].cursor(partition).suspects_end = 0;
         }
         let letter = dead_offset.map(|offset| self.released_letter(cursor, offset, position.failures.of(offset)).0);
         let purpose = WritePurpose::Ack { op: key, group: part, results: Vec::new() };
@@ -154,7 +165,8 @@ impl<F: Feature> Core<F> {
         let held: Vec<_> = self.ledger(group, partition).spans().iter().copied().filter(is_meant).collect();
         if held.is_empty() {
             // An open write that ends the lease may yet fail.
-            if self.is_open(group, partition) && self.groups[group].spans.get(partition).iter().any(|it| is_meant(&it)) {
+            if self.is_open(group, partition) && self.groups[group].spans.get(partition).iter().any(|it| is_meant(&it))
+            {
                 self.ops.wait(key, Wait::Cursor(group, partition));
                 return Err(Hindrance::Pending);
             }
@@ -182,7 +194,12 @@ impl<F: Feature> Core<F> {
     }
 
     /// The first of these leased offsets whose message the consumer has got, and which is still stored. It is then cached.
-    fn first_delivered(&mut self, key: OpKey, cursor: CursorRef, offsets: Range<u64>) -> Result<Option<u64>, Hindrance> {
+    fn first_delivered(
+        &mut self,
+        key: OpKey,
+        cursor: CursorRef,
+        offsets: Range<u64>,
+    ) -> Result<Option<u64>, Hindrance> {
         self.cache.expire(cursor.partition, self.mono_us);
         let (row, group) = (&self.cache[cursor.partition], &self.groups[cursor.group]);
         let mut stored = offsets.start.max(row.log_start)..offsets.end;

@@ -21,14 +21,15 @@ use crate::{
 const LAG_WARNING: Duration = Duration::from_secs(60);
 const LAG_CRITICAL: Duration = Duration::from_secs(300);
 
-/// How many queues without a group are named.
+/// How many queues without a group are named, and how many groups that are paused or have full partitions.
 const NAMED_MAX: usize = 5;
 
 /// Check how far consumer groups of durable queues are behind
 ///
 /// A threshold is a number of messages, as in 1000, or the age of the oldest message to consume, as in 30s. Both can be
 /// given, as in -c 1000,30s. Without any, they are 1m and 5m. The worst group decides. Queues with messages that
-/// no group has come to are named, and count with --unread.
+/// no group has come to are named, and count with --unread. Paused groups are named, and count like others. A group
+/// with a full partition, which delivers only retries, is at least a warning.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Lag {
     /// Only this group
@@ -144,6 +145,9 @@ impl Lag {
         let groups = group::list(client, self.group.as_deref(), self.queue.as_deref())?;
         let (group_count, unread) = (groups.len(), self.unread_queues(client, &groups)?);
         let unread_text = self.unread_text(&unread);
+        let has_full = groups.iter().any(|group| group.full_partitions() > 0);
+        let remarks = remark("paused", &groups, |group| group.is_paused)
+            + &remark("full partitions deliver only retries to", &groups, |group| group.full_partitions() > 0);
         let mut backlogs: Vec<_> = groups.into_iter().map(Backlog::of_group).collect();
         for queue in unread.into_iter().filter(|_| self.unread) {
             backlogs.push(queue.aged(client)?);
@@ -162,7 +166,8 @@ impl Lag {
             let late = backlogs[..group_count].iter().filter(|group| state_of(group) != State::Ok).count();
             summary += &format!("; {late} of {group_count} groups above a threshold");
         }
-        Ok(Verdict { state: worst.map_or(State::Ok, state_of), summary: summary + &unread_text, metrics })
+        let state = worst.map_or(State::Ok, state_of).max(if has_full { State::Warning } else { State::Ok });
+        Ok(Verdict { state, summary: summary + &remarks + &unread_text, metrics })
     }
 
     /// The queues that have messages and none of these groups, the fullest first. Their ages are not known yet.
@@ -189,13 +194,21 @@ impl Lag {
         if unread.is_empty() {
             return String::new();
         }
-        let named = unread.iter().take(NAMED_MAX);
-        let mut names: Vec<_> =
-            named.map(|row| format!("{:?} ({})", row.queue, counted(row.messages, "message"))).collect();
-        if unread.len() > NAMED_MAX {
-            names.push(format!("and {} more", unread.len() - NAMED_MAX));
-        }
+        let names =
+            first_names(unread.iter().map(|row| format!("{:?} ({})", row.queue, counted(row.messages, "message"))));
         let hint = if self.unread { "" } else { ", which only --unread counts" };
-        format!("; no consumer has come to {}{hint}", names.join(", "))
+        format!("; no consumer has come to {names}{hint}")
     }
+}
+
+/// A part of the summary that names these groups, if there are any.
+fn remark(what: &str, groups: &[Group], applies: fn(&&Group) -> bool) -> String {
+    let names = first_names(groups.iter().filter(applies).map(|row| format!("{:?} on {:?}", row.group, row.queue)));
+    if names.is_empty() { names } else { format!("; {what}: {names}") }
+}
+
+fn first_names(mut names: impl Iterator<Item = String>) -> String {
+    let mut first: Vec<_> = names.by_ref().take(NAMED_MAX).collect();
+    first.extend(Some(names.count()).filter(|&more| more > 0).map(|more| format!("and {more} more")));
+    first.join(", ")
 }

@@ -1,6 +1,7 @@
-//! `queen group`: how far the consumer groups of durable queues are behind, and moving and deleting them.
+//! `queen group`: how far the consumer groups of durable queues are behind, and moving, pausing and deleting them.
 
 mod holders;
+mod pause;
 mod release;
 mod rm;
 mod show;
@@ -31,7 +32,7 @@ const GROUPS: &str = "/api/v1/consumer-groups";
 /// The group of consumers that name none. Every queue has it, but it is listed only once it has a cursor.
 pub(crate) const QUEUE_MODE: &str = "__QUEUE_MODE__";
 
-/// List, show, move and delete consumer groups, and release their leases
+/// List, show, move, pause and delete consumer groups, and release their leases
 ///
 /// These are the groups of durable queues, Kafka's too. Consumers without a group are the group __QUEUE_MODE__.
 /// `queen queue show` has the groups of an ephemeral queue.
@@ -54,6 +55,13 @@ pub(crate) enum Command {
         #[arg(short, long)]
         queue: Option<String>,
     },
+    /// Stop delivering a queue's messages to a group, at all brokers
+    ///
+    /// Its consumers wait, and can still ack and extend what they hold. The pause outlasts restarts. Of Kafka's groups, only
+    /// share groups can be paused.
+    Pause(pause::Pause),
+    /// End the pause of a group
+    Resume(pause::Pause),
     Release(release::Release),
     Seek(Seek),
     #[command(alias = "delete")]
@@ -148,6 +156,8 @@ pub(crate) struct Group {
     /// With leases per message: how many are leased, delayed and due.
     #[serde(skip_serializing_if = "Option::is_none")]
     unfinished: Option<Value>,
+    #[serde(default, rename = "paused", skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_paused: bool,
     /// What only `show` prints.
     #[serde(flatten, skip_serializing)]
     details: Details,
@@ -170,6 +180,11 @@ impl Group {
     /// people are told `Starting`.
     fn may_be_starting(&self) -> bool {
         self.state == "Dead" && self.kind != "kafka" && self.details.partition_cursors > 0 && self.lag > 0
+    }
+
+    /// The number of its partitions that deliver only retries.
+    pub(crate) fn full_partitions(&self) -> u64 {
+        self.unfinished.as_ref().and_then(|counts| counts["fullPartitions"].as_u64()).unwrap_or(0)
     }
 
     /// The number of its members, if Kafka's clients use it.
@@ -200,11 +215,15 @@ fn each_position(client: &Client, group: &str, queue: Option<&str>, mut visit: i
     client.each_page(&path(group), |page: BTreeMap<String, Value>| {
         for (name, of_queue) in page.iter().filter(|(name, _)| queue.is_none_or(|queue| queue == *name)) {
             for row in elements(&of_queue["partitions"]) {
-                visit(json!({
+                let mut position = json!({
                     "queue": name, "partition": row["partition"], "lag": row["offsetLag"],
                     "lagSeconds": row["timeLagSeconds"], "consumed": row["totalConsumed"], "leased": row["leaseActive"],
                     "delayedUntil": row["delayedUntil"], "unfinished": row["unfinished"],
-                }))?;
+                });
+                if of_queue["paused"] == true {
+                    position["paused"] = true.into();
+                }
+                visit(position)?;
             }
         }
         Ok(())
@@ -220,6 +239,11 @@ fn unfinished(counts: &Value) -> String {
     format!("{} leased, {} delayed, {} due{full}", counts["leased"], counts["delayed"], counts["due"])
 }
 
+/// The cell for a listed group's name, in a table without its state.
+pub(crate) fn name_cell(group: &Value) -> String {
+    plain(&group["group"]) + if group["paused"] == true { " (paused)" } else { "" }
+}
+
 fn missing(group: &str, queue: Option<&str>) -> Error {
     let place = queue.map(|queue| format!(" on the queue {queue:?}")).unwrap_or_default();
     Error::Failed(format!("there is no group {group:?}{place}; `queen group ls` lists the groups"))
@@ -230,6 +254,8 @@ impl Command {
         match self {
             Self::Ls { queue } => show_list(context, queue.as_deref()),
             Self::Lag { group, queue } => show_lag(context, &group, queue.as_deref()),
+            Self::Pause(pause) => pause.run(context, true),
+            Self::Resume(pause) => pause.run(context, false),
             Self::Release(release) => release.run(context),
             Self::Seek(seek) => seek.run(context),
             Self::Show(show) => show.run(context),
@@ -241,7 +267,7 @@ impl Command {
 fn show_list(context: &Context, queue: Option<&str>) -> Result {
     let mut groups = list(&context.client, None, queue)?;
     if context.format == Format::Table {
-        mark_starting(&context.client, &mut groups)?;
+        mark_states(&context.client, &mut groups)?;
     }
     if let Some(queue) = queue.filter(|_| groups.is_empty()) {
         Durable::require(&context.client, queue)?;
@@ -258,8 +284,9 @@ fn show_list(context: &Context, queue: Option<&str>) -> Result {
     Ok(listing.finish(json!({}), "No consumer groups\n")?)
 }
 
-/// Gives the groups that work on their first messages the state `Starting`.
-fn mark_starting(client: &Client, groups: &mut [Group]) -> Result {
+/// Gives paused groups the state `Paused`, and those that work on their first messages `Starting`.
+fn mark_states(client: &Client, groups: &mut [Group]) -> Result {
+    groups.iter_mut().filter(|row| row.is_paused).for_each(|row| "Paused".clone_into(&mut row.state));
     let mut queues_at_work = BTreeMap::<String, BTreeSet<String>>::new();
     for row in groups.iter_mut().filter(|row| row.may_be_starting()) {
         if !queues_at_work.contains_key(&row.group) {
@@ -291,7 +318,9 @@ fn show_lag(context: &Context, group: &str, queue: Option<&str>) -> Result {
         ("UNFINISHED", "/unfinished", unfinished),
     ];
     let (mut listing, mut lag, mut oldest_s) = (Listing::new(context.format, "partitions", &columns), 0, 0);
+    let mut paused = BTreeSet::new();
     each_position(&context.client, group, queue, |row| {
+        paused.extend((row["paused"] == true).then(|| plain(&row["queue"])));
         lag += row["lag"].as_u64().unwrap_or(0);
         oldest_s = row["lagSeconds"].as_u64().unwrap_or(0).max(oldest_s);
         Ok(listing.add(row)?)
@@ -302,6 +331,7 @@ fn show_lag(context: &Context, group: &str, queue: Option<&str>) -> Result {
     listing.finish(json!({ "group": group, "lag": lag, "lagSeconds": oldest_s }), &cells::table(&[], &columns))?;
     if context.format == Format::Table {
         output::print(&format!("\n{} to consume\n", counted(lag, "message")))?;
+        paused.iter().for_each(|queue| note(&format!("the group is paused on the queue {queue:?}")));
     }
     Ok(())
 }

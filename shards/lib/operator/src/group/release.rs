@@ -10,7 +10,10 @@ use crate::{
     Context,
     client::{Request, escaped},
     error::{Error, Result},
-    output::{cells::{elements, plain}, confirm, counted},
+    output::{
+        cells::{elements, plain},
+        confirm, counted,
+    },
 };
 
 /// End a lease, so that its messages are delivered again at once
@@ -99,7 +102,9 @@ impl Release {
         let partition = self.partition.as_ref().map(|name| format!("partition {name:?} of ")).unwrap_or_default();
         let (group, place) = (&self.group, format!("{partition}the queue {:?}", self.queue));
         match (&self.lease, leases) {
-            (Some(id), _) if self.partition.is_none() || leases.iter().any(|lease| lease["id"] == *id) => Ok(id.clone()),
+            (Some(id), _) if self.partition.is_none() || leases.iter().any(|lease| lease["id"] == *id) => {
+                Ok(id.clone())
+            }
             (Some(id), _) => Err(Error::Failed(format!("no lease {id} of the group {group:?} is listed on {place}"))),
             (None, [only]) => Ok(plain(&only["id"])),
             (None, []) => Err(Error::Failed(format!("the group {group:?} has no lease on {place}"))),

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::{
     each_position,
     holders::{self, Leases, if_supported},
-    list, mark_starting, missing, unfinished,
+    list, mark_states, missing, unfinished,
 };
 use crate::{
     Context,
@@ -48,7 +48,7 @@ impl Show {
         let (client, group, queue) = (&context.client, &self.group, self.queue.as_deref());
         let mut rows = list(client, Some(group), queue)?;
         if context.format == Format::Table {
-            mark_starting(client, &mut rows)?;
+            mark_states(client, &mut rows)?;
         }
         let kafka_members = match rows.first() {
             Some(first) if first.kafka_members().unwrap_or(0) == 0 => Some(Vec::new()),
@@ -83,7 +83,7 @@ impl Show {
                 "queue": row.queue, "state": row.state, "lag": row.lag, "lagSeconds": row.lag_seconds, "consumed": consumed,
                 "partitionsWithLag": details.partitions_with_lag, "leasedPartitions": leased, "delayedPartitions": delayed,
                 "subscriptionMode": details.subscription_mode, "createdAt": details.subscription_created_at,
-                "conflation": details.conflation, "unfinished": row.unfinished,
+                "conflation": details.conflation, "unfinished": row.unfinished, "paused": row.is_paused,
             })
         });
         let document = json!({

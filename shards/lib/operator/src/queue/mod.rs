@@ -193,7 +193,7 @@ fn show(context: &Context, name: &str, kinds: KindArgs) -> Result {
         );
         let groups = cells::section(
             &queue["groups"],
-            &[("GROUP", "/group", plain), ("LAG", "/lag", plain), ("OLDEST", "/lagSeconds", seconds)],
+            &[("GROUP", "", group::name_cell), ("LAG", "/lag", plain), ("OLDEST", "/lagSeconds", seconds)],
         );
         let gap = if partitions.is_empty() { "" } else { "\n" };
         let options = options_table(&queue["options"], &effects);

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use queen_contracts::queries::Run;
+use queen_contracts::{queries::Run, survey::SurveyFindings};
 use queen_ids::TenantId;
 use queen_model::{
     delay::Delay,
@@ -306,6 +306,15 @@ const PAUSE: Sql = Sql {
     ),
     types: &[Type::UUID_ARRAY, Type::TEXT, Type::BOOL],
 };
+/// The paused groups of some queues.
+const PAUSED: Sql = Sql {
+    text: concat!(
+        "SELECT g.queue_id, g.group_name FROM unnest($1) AS q(id) CROSS JOIN LATERAL ",
+        groups_of!("q.id"),
+        " g WHERE g.paused_us IS NOT NULL"
+    ),
+    types: &[Type::UUID_ARRAY],
+};
 /// The groups that were changed since a time.
 pub(crate) const CHANGED: Sql = Sql {
     text: concat!(
@@ -374,6 +383,14 @@ fn position(row: &Row, place: PartitionPageKey) -> Result<GroupPosition, QueryEr
 /// From columns of [`group_columns`], which are null if the group is not registered.
 fn registration(row: &Row, at: usize) -> Result<Option<GroupRow>, QueryError> {
     if get::<Option<&str>>(row, at)?.is_some() { values::group(row, at).map(Some) } else { Ok(None) }
+}
+
+/// Notes which of the groups that a survey has found are paused.
+pub(super) async fn mark_paused(session: &Session, found: &mut SurveyFindings) -> Result<(), QueryError> {
+    let queues: Vec<_> = found.queues().into_iter().map(Id).collect();
+    let paused: Vec<_> = session.rows(&PAUSED, &[&queues], |row| Ok((id(row, 0)?, text(row, 1)?))).await?;
+    found.mark_paused(&paused.into_iter().collect());
+    Ok(())
 }
 
 /// From a row of [`CHANGED`].

@@ -8,7 +8,11 @@ use queen_model::{
     row::QUEUE_MODE,
     store::AdminOutcome,
 };
-use queen_storage::{facade::positions, jumps, options_text, retention::{SUBTRACTED_SEGMENTS_MAX, step_bytes}};
+use queen_storage::{
+    facade::positions,
+    jumps, options_text,
+    retention::{SUBTRACTED_SEGMENTS_MAX, step_bytes},
+};
 use tokio_postgres::{Row, types::Type};
 
 use super::{
@@ -191,7 +195,8 @@ pub(crate) async fn retain(session: &Session, step: &Retain) -> Result<AdminOutc
 async fn remove_old_letters(session: &Session, step: &Retain) -> Result<Option<u64>, QueryError> {
     let Some(age_us) = step.letter_age_us else { return Ok(None) };
     let (after, limit, bytes) = (step.after.cast_signed(), i64::from(step.limit), step_bytes(step.limit).cast_signed());
-    let next = session.first(&OLD_LETTERS, &[&Id(step.queue), &after, &limit, &age_us, &bytes], |row| get(row, 0)).await?;
+    let next =
+        session.first(&OLD_LETTERS, &[&Id(step.queue), &after, &limit, &age_us, &bytes], |row| get(row, 0)).await?;
     Ok(next.flatten().map(i64::cast_unsigned))
 }
 

@@ -1,8 +1,8 @@
 //! Reads where consumer groups are, and changes them for operators.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
-use queen_contracts::queries::Run;
+use queen_contracts::{queries::Run, survey::SurveyFindings};
 use queen_model::{
     delay::Delay,
     groups::{
@@ -290,6 +290,17 @@ fn pause(connection: &Connection, queue: QueueId, group: &str, is_paused: bool, 
     let sql = "UPDATE queue_group SET paused_us = iif(?3, coalesce(paused_us, max(?4, created_us + 1)), NULL)
         WHERE queue_id = ?1 AND group_name = ?2";
     Ok(deleted + connection.change(sql, params![queue.0, group, is_paused, now_us])?)
+}
+
+/// Notes which of the groups that a survey has found are paused.
+pub(super) fn mark_paused(connection: &Connection, found: &mut SurveyFindings) -> Result<()> {
+    let sql = "SELECT group_name FROM queue_group WHERE queue_id = ?1 AND paused_us IS NOT NULL";
+    let mut paused = BTreeSet::new();
+    for queue in found.queues() {
+        paused.extend(connection.all(sql, [queue.0], |row| Ok((queue, columns::text(row, 0)?)))?);
+    }
+    found.mark_paused(&paused);
+    Ok(())
 }
 
 pub(crate) fn registration(connection: &Connection, queue: QueueId, group: &str) -> Result<Option<GroupRow>> {

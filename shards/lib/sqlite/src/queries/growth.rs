@@ -28,6 +28,7 @@ use queen_model::{
     },
     key::KeyRange,
     letter::{LetterList, LetterPlace, LetterSelection},
+    retention::Retain,
     store::{Admin, Create, Created, Load},
 };
 use rusqlite::{Connection, Result};
@@ -169,6 +170,22 @@ fn a_page_of_dead_letters_reads_neither_all_partitions_nor_all_letters_of_others
     expect(Some("wide"), Some(4), &[3, 2]);
     add("min(n, 2)");
     expect(Some("small"), None, &[1]);
+}
+
+#[test]
+fn a_step_removes_the_oldest_dead_letters_of_its_queue_and_reads_no_others() {
+    let meter = Meter::new();
+    let letters = "INSERT INTO dead_letter
+        SELECT id, CAST(format('%016d', 1 + n % 2) AS BLOB), n, 'g', n, '', 0, zeroblob(iif(n = 22, 1 << 20, 1)), n FROM other";
+    meter.connection.execute_batch(letters).unwrap();
+    let queue = Uuid(*b"0000000000000001");
+    let step = Retain { queue, after: 0, age_us: None, consumed_age_us: None, letter_age_us: Some(970), limit: 10 };
+    for (resume_after, first_left_us) in [(Some(0), 22), (Some(0), 24), (None, 32)] {
+        let retain = |connection: &Connection| super::retain::retain(connection, &step, &mut Vec::new(), 1000);
+        assert_eq!(meter.assert_cheap(&step, retain), resume_after);
+        let sql = "SELECT min(failed_us) FILTER (WHERE failed_us % 2 = 0), min(failed_us) FROM dead_letter";
+        assert_eq!(meter.connection.query_row(sql, [], |row| Ok((row.get(0)?, row.get(1)?))), Ok((first_left_us, 1)));
+    }
 }
 
 #[test]

@@ -354,7 +354,13 @@ pub async fn survey<D: FacadeQueries>(db: &D, page: &SurveyPage, found: &mut Sur
         });
         let keyed = rows.into_iter().filter(|row| row.place.queue == name && groups.contains(&row.group));
         found.groups.extend(keyed.map(|GroupPosition { group, pending, age_us, unfinished, .. }| {
-            let backlog = Backlog { pending, oldest_age_us: age_us.map_or(0, i64::unsigned_abs), dead: 0, unfinished };
+            let backlog = Backlog {
+                pending,
+                oldest_age_us: age_us.map_or(0, i64::unsigned_abs),
+                dead: 0,
+                unfinished,
+                is_paused: false,
+            };
             GroupFindings { queue: id, tenant, name: Arc::clone(&name), group, is_known: true, backlog }
         }));
     }

@@ -462,7 +462,14 @@ impl Subject<'_> {
                 SurveyPartitions { page: SurveyPage { after: (self.queue(), 0), limit, measured: vec![], only: None } },
             )
             .await;
-        let retain = Retain { queue: self.queue(), after: 0, age_us: None, consumed_age_us: Some(i64::MAX / 2), letter_age_us: None, limit };
+        let retain = Retain {
+            queue: self.queue(),
+            after: 0,
+            age_us: None,
+            consumed_age_us: Some(i64::MAX / 2),
+            letter_age_us: None,
+            limit,
+        };
         self.meter.admin(self.width, Admin::Retain(retain)).await;
         self.meter.load(self.width, Load::FacadeUse(group.clone())).await;
         self.meter.query(self.width, GetCommitted { group: group.clone(), queue: Some(self.queue()) }).await;
@@ -654,8 +661,15 @@ impl Subject<'_> {
         meter.admin(OTHERS, step.clone()).await;
         meter.admin(1, step).await;
         let (age_us, consumed_age_us) = (Some(1 << 50), Some(1 << 50));
-        let step = Retain { queue: wide.id, after: long.number - 1, age_us, consumed_age_us, letter_age_us: None, limit: 100 };
+        let step =
+            Retain { queue: wide.id, after: long.number - 1, age_us, consumed_age_us, letter_age_us: None, limit: 100 };
         meter.admin(100, Admin::Retain(step)).await;
+        // None of its thousands of dead letters is that old. Then all are, and a step takes a few.
+        for letter_age_us in [Some(i64::MAX / 2), Some(i64::MIN / 2)] {
+            let step =
+                Retain { queue: wide.id, after: 0, age_us: None, consumed_age_us: None, letter_age_us, limit: 10 };
+            meter.admin(10, Admin::Retain(step)).await;
+        }
     }
 
     /// Turning the feature off takes the bodies through every step of the upkeep. Its statements count for the next job.
@@ -670,7 +684,14 @@ impl Subject<'_> {
 
     async fn removals(&self) {
         let (meter, rig) = (self.meter, self.meter.rig);
-        let step = Retain { queue: self.queue(), after: 0, age_us: Some(0), consumed_age_us: Some(0), letter_age_us: None, limit: 1000 };
+        let step = Retain {
+            queue: self.queue(),
+            after: 0,
+            age_us: Some(0),
+            consumed_age_us: Some(0),
+            letter_age_us: Some(0),
+            limit: 1000,
+        };
         meter.admin(self.width, Admin::Retain(step)).await;
         meter.admin(self.all_segments(), Admin::Reclaim { limit: 1000 }).await;
         rig.sql(

@@ -22,7 +22,14 @@ pub async fn retention_keeps_the_tails_back_to_a_snapshot(rig: &Rig) {
             .await;
     }
     rig.sql("UPDATE @segment SET stamp_us = 1");
-    let step = Retain { queue: partition.queue, after: 0, age_us: Some(1), consumed_age_us: None, letter_age_us: None, limit: 10 };
+    let step = Retain {
+        queue: partition.queue,
+        after: 0,
+        age_us: Some(1),
+        consumed_age_us: None,
+        letter_age_us: None,
+        limit: 10,
+    };
     rig.admin(Admin::Retain(step)).await;
     for _ in 0..2 {
         rig.admin(Admin::Reclaim { limit: 10 }).await;

@@ -39,7 +39,8 @@ pub async fn step(rig: &Rig, partition: &PartitionRow, age_h: Option<i64>, consu
         after: 0,
         age_us: hours(age_h),
         consumed_age_us: hours(consumed_h),
-        letter_age_us: None, limit: 100,
+        letter_age_us: None,
+        limit: 100,
     };
     rig.admin(Admin::Retain(retain)).await
 }

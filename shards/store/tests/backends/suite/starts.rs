@@ -69,7 +69,14 @@ pub async fn a_segment_that_holds_the_start_stays_until_it_has_aged(rig: &Rig) {
     assert_eq!(bases(rig, partition.id).await, [5]);
     assert_eq!(rig.count(STORED_BYTES), body(5, 5000).len() as u64);
     assert_eq!(rig.load(Load::OffsetAt { partition: partition.id, stamp_us: 0 }).await, Loaded::Offset(7));
-    let step = Retain { queue: partition.queue, after: 0, age_us: Some(0), consumed_age_us: None, letter_age_us: None, limit: 10 };
+    let step = Retain {
+        queue: partition.queue,
+        after: 0,
+        age_us: Some(0),
+        consumed_age_us: None,
+        letter_age_us: None,
+        limit: 10,
+    };
     let starts = vec![StartChange { partition: partition.id, before: 7, after: 10 }];
     assert_eq!(
         rig.admin(Admin::Retain(step)).await,

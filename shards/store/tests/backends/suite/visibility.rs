@@ -102,7 +102,15 @@ pub async fn aborted_ranges_come_in_pages_and_go_below_the_start_and_with_their_
 
 /// Runs a step of retention, and returns the start of the log.
 async fn retain(rig: &Rig, partition: &PartitionRow, age_us: Option<i64>, consumed_age_us: Option<i64>) -> u64 {
-    rig.admin(Admin::Retain(Retain { queue: partition.queue, after: 0, age_us, consumed_age_us, letter_age_us: None, limit: 10 })).await;
+    rig.admin(Admin::Retain(Retain {
+        queue: partition.queue,
+        after: 0,
+        age_us,
+        consumed_age_us,
+        letter_age_us: None,
+        limit: 10,
+    }))
+    .await;
     rig.partition_now(partition.id).await.expect("it exists").log_start
 }
 

@@ -2,10 +2,7 @@
 
 use std::sync::Arc;
 
-use queen_contracts::{
-    Feature,
-    queries::reads::ListPositions,
-};
+use queen_contracts::{Feature, queries::reads::ListPositions};
 use queen_ids::TenantId;
 use queen_model::{
     groups::{PartitionPageKey, PositionsPage},
@@ -34,7 +31,11 @@ impl Edge {
         group: &Arc<str>,
         letters: &[LetterRow],
     ) -> Result<(), ApiError> {
-        if self.kafka_presence(tenant, group).await?.is_some_and(|it| it.members > 0 && it.group_type != GroupType::Share) {
+        if self
+            .kafka_presence(tenant, group)
+            .await?
+            .is_some_and(|it| it.members > 0 && it.group_type != GroupType::Share)
+        {
             let message =
                 format!("the group {group:?} has live Kafka members, which would pass the messages; {INSTEAD}");
             return Err(ApiError::new(Code::KafkaMembers, message));

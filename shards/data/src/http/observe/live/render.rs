@@ -252,6 +252,9 @@ pub(super) fn lists(ranking: &Ranking, refusing: &[RefusingQueue], has_tenants: 
             member(body, "lag").number(group.queue.messages);
             let dead_letters = (group.queue.kind == QueueKind::Durable).then_some(group.dead_letters);
             member(body, "deadLetters").or_null(dead_letters, Value::number);
+            if group.is_paused {
+                member(body, "paused").boolean(true);
+            }
         });
     });
     append_array(&mut body, "refusingQueues", refusing, |body, queue| {

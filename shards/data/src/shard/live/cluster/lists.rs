@@ -20,6 +20,9 @@ struct Row {
     group: Option<(String, u64)>,
     messages: u64,
     age_ms: Option<u64>,
+    /// An older member does not send it.
+    #[serde(default)]
+    is_paused: bool,
 }
 
 impl Lists {
@@ -31,8 +34,12 @@ impl Lists {
             group,
             messages: queue.messages,
             age_ms: queue.oldest.map(|oldest| now.saturating_duration_since(oldest).as_millis() as u64),
+            is_paused: false,
         };
-        let groups = ranking.groups.iter().map(|of| row(&of.queue, Some((of.name.to_string(), of.dead_letters))));
+        let groups = ranking
+            .groups
+            .iter()
+            .map(|of| Row { is_paused: of.is_paused, ..row(&of.queue, Some((of.name.to_string(), of.dead_letters))) });
         Self(ranking.queues.iter().map(|queue| row(queue, None)).chain(groups).collect())
     }
 
@@ -51,7 +58,12 @@ impl Lists {
             match row.group {
                 None => ranking.queues.push(queue),
                 Some((ref name, dead_letters)) => {
-                    ranking.groups.push(GroupLag { name: name.as_str().into(), queue, dead_letters });
+                    ranking.groups.push(GroupLag {
+                        name: name.as_str().into(),
+                        queue,
+                        dead_letters,
+                        is_paused: row.is_paused,
+                    });
                 }
             }
         }
