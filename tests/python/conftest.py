@@ -29,7 +29,7 @@ from perf.lib.harness.postgres import secured_server, server_directory
 
 pytest_plugins = ["kafka_wire", "kafka_facade", "kafka_node", "kafka_groups", "kafka_consumers", "kafka_cluster"]
 pytest_plugins += ["kafka_group_servers", "kafka_applications", "kafka_members", "kafka_modes", "storage_site"]
-pytest_plugins += ["dashboard", "job_site", "message_leases", "kafka_shares", "budget"]
+pytest_plugins += ["dashboard", "job_site", "message_leases", "kafka_shares", "group_control", "budget"]
 pytest.register_assert_rewrite(
     "backups", "encrypted_queues", "kafka_compaction", "kafka_epochs", "outages", "spool_node", "tier_checks", "tier_direct",
 )

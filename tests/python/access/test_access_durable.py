@@ -217,6 +217,8 @@ CASES = {
     "offsets": lambda w: ([group("describe", w.g)], get(f"resources/queues?view=offsets&group={w.g}")),
     "presence": lambda w: ([group("describe", w.g)], get(f"resources/queues?view=groups&group={w.g}")),
     "seek": lambda w: (w.consume, post(f"consumer-groups/{w.g}/queues/{w.q}/seek", toEnd=True)),
+    "pause": lambda w: (w.consume, post(f"consumer-groups/{w.g}/queues/{w.q}/pause")),
+    "resume": lambda w: (w.consume, post(f"consumer-groups/{w.g}/queues/{w.q}/resume")),
     "leases": lambda w: (w.describe, get(f"resources/queues/{w.q}/leases")),
     "leases of a group": lambda w: ([*w.describe, group("describe", w.g)], get(f"resources/queues/{w.q}/leases?group={w.g}")),
     "release": lambda w: (w.consume, post(f"consumer-groups/{w.g}/queues/{w.q}/leases/{0:032}/release")),

@@ -83,7 +83,7 @@ def test_programs_the_live_page_tokens_and_proxies_are_served_as_ever(default):
 
 @pytest.mark.parametrize("route", [
     "dlq/redrive", "consumer-groups/g/queues/q/seek", "consumer-groups/g/queues/q/partitions/p/seek",
-    "consumer-groups/g/queues/q/leases/1/release",
+    "consumer-groups/g/queues/q/leases/1/release", "consumer-groups/g/queues/q/pause", "consumer-groups/g/queues/q/resume",
 ])
 def test_a_proxy_opens_the_dashboards_actions_only_to_requests_that_need_a_preflight(default, route):
     def refuses(headers):

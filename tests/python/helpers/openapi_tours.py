@@ -279,6 +279,17 @@ def queues_and_groups(api):
     [lease] = api.get("resources/queues/thumbnails/leases")["leases"]
     api.post(f"consumer-groups/workers/queues/thumbnails/leases/{lease['id']}/release")
     pop(api, "thumbnails", "workers")
+    [lease] = api.get("resources/queues/thumbnails/leases")["leases"]
+    for _ in range(2):
+        api.post(f"consumer-groups/workers/queues/thumbnails/leases/{lease['id']}/release", {"dlq": True})
+    push(api, "thumbnails")
+    api.post("consumer-groups/workers/queues/thumbnails/pause")
+    for target in "consumer-groups", "consumer-groups/workers", "consumer-groups/lagging?minLagSeconds=-1":
+        api.get(target)
+    eventually("a paused group", lambda: any("paused" in group for group in api.get("live")["groups"] or []))
+    api.post("consumer-groups/workers/queues/thumbnails/resume")
+    api.post("consumer-groups/typo/queues/thumbnails/pause", status=404)
+    pop(api, "thumbnails", "workers")
 
     group = "consumer-groups/billing"
     api.post(f"{group}/queues/mail/seek", {"timestamp": "2020-01-01T00:00:00Z"})

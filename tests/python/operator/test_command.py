@@ -391,11 +391,24 @@ def test_a_lease_is_chosen_by_its_partition_or_its_id_unless_it_is_the_only_one(
     assert f"--lease {oldest}" in b.error(*release, "-y")
     assert "127.0.0.1" in a.error(*release, "-p", "us")
     assert b.json(*release, "-p", "us", "-y")["messages"] == 2
-    assert [cli.json(*release, "--lease", oldest, "-y")["released"] for cli in (b, c)] == [True, False]
+    assert b.json(*release, "--lease", oldest, "-y")["released"]
+    assert "nothing was released" in c.error(*release, "--lease", oldest, "-y")
     assert "Released 2 messages in 1 partition" in c.terminal(*release, "-y")
     assert "has no lease" in a.error(*release, "-y")
     assert "there is no group" in a.error("group", "release", "typo", queue, "-y")
     assert a.json("group", "show", queue)["lag"] == 6
+
+
+@covers("group pause", "group resume")
+def test_a_pause_at_one_broker_holds_at_the_others_until_one_of_them_ends_it(nodes, clis, queue):
+    a, b, c = clis
+    a.json("push", queue, *range(1000))
+    pop = f"pop/queue/{queue}?group={queue}&subscriptionMode=all&batch=1&autoAck=true"
+    assert all(node.call("GET", pop) for node in nodes)
+    assert "Paused the group" in b.terminal("group", "pause", queue, queue)
+    eventually("empty pops", lambda: [node.call("GET", pop) for node in nodes] == [None] * 3)
+    assert c.json("group", "resume", queue, queue) == {"group": queue, "queue": queue, "paused": False}
+    assert all(node.call("GET", f"{pop}&wait=true&timeout=60000") for node in nodes)
 
 
 @covers("group show")
