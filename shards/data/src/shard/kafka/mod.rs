@@ -20,6 +20,7 @@ use queen_runtime::{self as rt, Task};
 use queen_wire::kafka::ErrorCode;
 
 use self::storage::StoreRole;
+use crate::shard::health::Phase;
 use crate::shard::{
     Shard,
     protocol::{Answer, Ask},
@@ -114,6 +115,10 @@ impl Host for ShardHost {
 
     fn is_stopping(&self) -> bool {
         self.shard.node.is_stopping()
+    }
+
+    fn will_stop(&self) -> bool {
+        self.shard.node.phase() == Phase::Stopping
     }
 
     fn refuses_clients(&self) -> bool {

@@ -263,8 +263,9 @@ impl Storage for StoreRole {
         Ok(payload_of!(Answer::Consumed, self.ask(request).await?))
     }
 
-    async fn share(&self, request: ShareRequest) -> Result<ShareAnswer, Refusal> {
-        Ok(payload_of!(Answer::Shared, self.ask(Request::Share(Box::new(request))).await?))
+    async fn share(&self, request: ShareRequest, leaving: impl Future<Output = ()>) -> Result<ShareAnswer, Refusal> {
+        let answer = self.shard.store.request_until(Request::Share(Box::new(request)), leaving).await;
+        Ok(payload_of!(Answer::Shared, answer.map_err(refusal)?))
     }
 
     async fn find_by_time(

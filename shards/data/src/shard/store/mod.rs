@@ -1,9 +1,9 @@
 //! The shard's lane to the store role. It carries durable requests, queries, and the switches and grants of operators.
 
-use std::{cell::Cell, future::poll_fn, rc::Rc, sync::Arc};
+use std::{cell::Cell, future::poll_fn, pin::pin, rc::Rc, sync::Arc};
 
 use futures_channel::oneshot::Receiver;
-use futures_util::FutureExt;
+use futures_util::{FutureExt, future::{Either, select}};
 use queen_contracts::{
     DurableUsage,
     control::Control,
@@ -154,6 +154,16 @@ impl StoreLane {
     pub(crate) fn request(&self, request: Request) -> impl Future<Output = Result<Answer, Failure>> + use<> {
         let asked = self.ask_parked(request).map_err(|error| Failure::Unavailable(error.to_string().into()));
         async move { logged(asked?.await.answer) }
+    }
+
+    /// The same for a request that is cancelled once `cancel` is ready. Its answer has what could not be undone.
+    pub(crate) async fn request_until(&self, request: Request, cancel: impl Future<Output = ()>) -> Result<Answer, Failure> {
+        let mut asked = self.ask_parked(request).map_err(|error| Failure::Unavailable(error.to_string().into()))?;
+        if let Either::Left((reply, _)) = select(&mut asked, pin!(cancel)).await {
+            return logged(reply.answer);
+        }
+        asked.cancel();
+        logged(asked.await.answer)
     }
 
     /// Sends a query for a task of this shard, at once. A caller that keeps the room must not wait for another read.

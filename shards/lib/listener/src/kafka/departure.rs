@@ -2,14 +2,13 @@
 //! clients to a closed port, and not all clients try again.
 
 use std::{
-    future::poll_fn,
     sync::atomic::{AtomicBool, Ordering},
-    task::Poll,
     time::{Duration, Instant},
 };
 
-use futures_util::task::AtomicWaker;
 use queen_runtime as rt;
+
+use super::signal::Signal;
 
 /// How often the thread that stops the node looks whether it may go on.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -19,8 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub struct Departure {
     /// Whether that task runs, and has yet to leave.
     is_member: AtomicBool,
-    is_wanted: AtomicBool,
-    member: AtomicWaker,
+    wanted: Signal,
 }
 
 impl Departure {
@@ -33,8 +31,7 @@ impl Departure {
     /// Returns when the other brokers no longer name this one, or after the [timeout](Self::timeout_ms).
     pub async fn leave(&self, shutdown_grace_ms: u64) {
         let deadline = Instant::now() + Duration::from_millis(Self::timeout_ms(shutdown_grace_ms));
-        self.is_wanted.store(true, Ordering::Release);
-        self.member.wake();
+        self.wanted.raise();
         while self.is_member.load(Ordering::Acquire) && Instant::now() < deadline {
             rt::sleep(POLL_INTERVAL).await;
         }
@@ -45,10 +42,6 @@ impl Departure {
     }
 
     pub(super) async fn until_wanted(&self) {
-        poll_fn(|cx| {
-            self.member.register(cx.waker());
-            if self.is_wanted.load(Ordering::Acquire) { Poll::Ready(()) } else { Poll::Pending }
-        })
-        .await;
+        self.wanted.wait().await;
     }
 }

@@ -49,6 +49,11 @@ pub trait Host: 'static {
     /// Whether the node has begun to stop.
     fn is_stopping(&self) -> bool;
 
+    /// Whether it has been told to. It may serve on for a while, until its clients have moved.
+    fn will_stop(&self) -> bool {
+        self.is_stopping()
+    }
+
     /// Whether the node may serve no client now. The host wakes all [timeouts](Self::timeouts) when that begins.
     fn refuses_clients(&self) -> bool {
         false

@@ -29,6 +29,7 @@ mod pacing;
 mod registry;
 mod share_sessions;
 mod shared;
+mod signal;
 pub mod storage;
 #[cfg(test)]
 mod tests;

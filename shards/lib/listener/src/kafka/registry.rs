@@ -28,6 +28,10 @@ const DEPARTURE_INTERVAL: Duration = Duration::from_millis(50);
 /// second has not, and the third shows that the answer to the second has arrived.
 const DEPARTURE_HEARTBEATS: usize = 3;
 
+/// The shortest pause before a heartbeat that is asked for, and how long those who ask wait for it.
+const EARLY_PAUSE: Duration = Duration::from_millis(20);
+const EARLY_TIMEOUT_MS: u64 = 1000;
+
 /// How long the Kafka port of a dead broker may take to refuse a connection.
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -156,8 +160,22 @@ impl<H: Host> Kafka<H> {
                     return;
                 }
             }
-            rt::timeout(Duration::from_millis(membership.pause_ms(&rows, sent_ms)), self.host.until_peers_change())
-                .await;
+            let wanted = pin!(async {
+                self.shared().heartbeat_wanted.wait().await;
+                rt::sleep(EARLY_PAUSE).await;
+            });
+            let pause = Duration::from_millis(membership.pause_ms(&rows, sent_ms));
+            rt::timeout(pause, select(wanted, pin!(self.host.until_peers_change()))).await;
+        }
+    }
+
+    /// Brings the view up to date, if storage answers soon. A client may have learnt of a change from another broker.
+    pub(super) async fn confirm_view(&self) {
+        let (Some(timing), asked_ms) = (self.config.cluster, self.host.now_ms()) else { return };
+        self.shared().heartbeat_wanted.raise();
+        // A lease counts from when its heartbeat was sent.
+        while self.view().lease_ms.end < asked_ms + timing.ttl_ms && self.host.now_ms() < asked_ms + EARLY_TIMEOUT_MS {
+            rt::sleep(EARLY_PAUSE / 2).await;
         }
     }
 
@@ -177,6 +195,9 @@ impl<H: Host> Kafka<H> {
         for id in view.suspects.iter().filter(|id| !self.view().suspects.contains(id)) {
             let state = if view.silent.contains(id) { "silent" } else { "dead" };
             tracing::warn!(target: LOG_TARGET, "Kafka node {id} is {state}; its partitions get other leaders");
+        }
+        if self.view().leading() != view.leading() {
+            self.shared().leaders_changed_ms.store(self.host.now_ms(), Ordering::Release);
         }
         let has_hang = view.silent.iter().any(|id| !self.view().suspects.contains(id));
         self.shared().view.store(Arc::new(view));

@@ -1,17 +1,21 @@
 //! The node's share sessions. Any connection of its principal can use one, and it ends with the one that has opened it.
+//!
+//! A member that ends its session, or forgets a partition, releases its records. That counts as a delivery, so they stay
+//! locked if the brokers are the cause: this one stops, or the partition has got another leader.
 
 use std::{
     cell::RefCell,
+    future::pending,
     sync::{
         Arc, Weak,
-        atomic::{AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicUsize, Ordering::{Acquire, Relaxed}},
     },
 };
 
 use arc_swap::ArcSwap;
 use crossbeam_skiplist::SkipMap;
 use queen_fabric::budget::{Pool, PoolPermit};
-use queen_kafka::{KafkaError, config::group::ShareConfigs, share_session::ShareSession, topic::TopicRef};
+use queen_kafka::{KafkaError, cluster::Cluster, config::group::ShareConfigs, share_session::ShareSession, topic::TopicRef};
 use queen_model::{
     id::LeaseId,
     kafka::{
@@ -82,6 +86,7 @@ pub(super) struct Member {
     pub(super) group: GroupId,
     lease: LeaseId,
     holder: Arc<Holder>,
+    opened_ms: Millis,
     state: ArcSwap<State>,
     /// Where its next fetch begins.
     turn: AtomicUsize,
@@ -104,7 +109,7 @@ impl Member {
         now_ms: Millis,
     ) -> Arc<Self> {
         let configs = ArcSwap::from_pointee((configs, now_ms));
-        Arc::new(Self { group, lease, holder, state: ArcSwap::default(), turn: AtomicUsize::new(0), configs })
+        Arc::new(Self { group, lease, holder, opened_ms: now_ms, state: ArcSwap::default(), turn: AtomicUsize::new(0), configs })
     }
 
     /// Takes the session to its next epoch. `step` adds or forgets `named` partitions.
@@ -161,27 +166,43 @@ impl Member {
         }
     }
 
-    /// Releases its records in these partitions. If storage refuses, they return when their leases expire.
-    pub(super) async fn release(&self, kafka: &Kafka<impl Host>, partitions: &[PartitionKey]) {
+    /// Releases its records in the partitions that it no longer fetches here, unless it was made to move. They are sorted.
+    pub(super) async fn leave(&self, kafka: &Kafka<impl Host>, partitions: &[PartitionKey]) {
+        if partitions.is_empty() || kafka.host.will_stop() || kafka.host.refuses_clients() || kafka.sends_clients_away() {
+            return;
+        }
+        kafka.confirm_view().await;
+        let view = kafka.view();
+        let have_leaders_moved = kafka.shared().leaders_changed_ms.load(Acquire) > self.opened_ms;
+        self.release(kafka, partitions, have_leaders_moved.then(|| view.leading()).as_deref()).await;
+    }
+
+    /// Releases its records in these partitions, or only in those that this broker leads in `cluster`. If storage refuses,
+    /// they return when their leases expire.
+    pub(super) async fn release(&self, kafka: &Kafka<impl Host>, partitions: &[PartitionKey], cluster: Option<&Cluster>) {
         let credential = Credential::on_behalf_of(self.group.tenant);
-        let by_topic = partitions.chunk_by(|one, next| one.topic == next.topic);
-        for keys in by_topic.flat_map(|keys| keys.chunks(CALL_PARTITIONS_MAX)) {
+        for keys in partitions.chunk_by(|one, next| one.topic == next.topic) {
             let topic = TopicRef::Id(keys[0].topic);
             let Ok(found) = kafka.topics.find(&credential, &topic, Freshness::Cached).await else { return };
             let Some(copy) = found else { continue };
-            let partitions = keys.iter().map(|key| copy.get().partition(key.index));
-            let settles = partitions.map(|of| ShareSettle { of, acks: Vec::new(), releases_rest: true });
-            if kafka.storage().share(self.request(pacing::collect(settles).await)).await.is_err() {
-                return;
+            let (name, width) = (copy.name(), copy.get().width());
+            let leaders = pacing::collect(cluster.into_iter().flat_map(|cluster| cluster.leaders(&name, width))).await;
+            let stays = |key: &&PartitionKey| leaders.get(key.index as usize).is_none_or(|&id| id == kafka.config.node.id);
+            for keys in keys.chunks(CALL_PARTITIONS_MAX) {
+                let partitions = keys.iter().filter(stays).map(|key| copy.get().partition(key.index));
+                let settles = partitions.map(|of| ShareSettle { of, acks: Vec::new(), releases_rest: true });
+                if kafka.storage().share(self.request(pacing::collect(settles).await), pending()).await.is_err() {
+                    return;
+                }
             }
         }
     }
 
-    /// Ends the session and releases its records, unless a newer one has replaced it.
+    /// Ends the session and [leaves](Self::leave) its partitions, unless a newer one has replaced it.
     pub(super) async fn close(self: &Arc<Self>, kafka: &Kafka<impl Host>) {
         let listed = kafka.shared().share_sessions.open.get(&self.lease);
         if listed.is_some_and(|entry| entry.value().as_ptr() == Arc::as_ptr(self) && entry.remove()) {
-            self.release(kafka, self.state.swap(Arc::default()).session.partitions()).await;
+            self.leave(kafka, self.state.swap(Arc::default()).session.partitions()).await;
         }
     }
 }

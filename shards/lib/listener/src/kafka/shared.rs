@@ -2,14 +2,14 @@
 
 use std::sync::{
     OnceLock,
-    atomic::{AtomicBool, AtomicI64, AtomicUsize},
+    atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize},
 };
 
 use arc_swap::ArcSwap;
 use queen_fabric::budget::Pool;
 use queen_kafka::registry::{Duplicate, View};
 
-use super::{KafkaConfig, departure::Departure, groups::GroupUsage, hangs::Hangs, share_sessions::ShareSessions};
+use super::{KafkaConfig, departure::Departure, groups::GroupUsage, hangs::Hangs, share_sessions::ShareSessions, signal::Signal};
 use crate::net::requests::Turns;
 
 const GROUP_REQUESTS_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -36,6 +36,10 @@ pub struct KafkaShared {
     pub(super) holding: Pool,
     /// The first shard replaces it after every heartbeat.
     pub(super) view: ArcSwap<View>,
+    /// Asks for the next heartbeat ahead of its time.
+    pub(super) heartbeat_wanted: Signal,
+    /// When the brokers that lead partitions last changed.
+    pub(super) leaders_changed_ms: AtomicU64,
     /// The highest fence that has stopped a write. The next heartbeat gets a higher one, whatever the clock says.
     pub(super) fence_seen: AtomicI64,
     /// Whether connections are closed, so that their clients go to brokers that have the database.
@@ -66,6 +70,8 @@ impl KafkaShared {
             holding_turns: (0..1024).map(|_| Turns::default()).collect(),
             holding: Pool::new(config.max_buffered_bytes),
             view: ArcSwap::from_pointee(View::new(config.node.clone(), config.cluster.is_some())),
+            heartbeat_wanted: Signal::default(),
+            leaders_changed_ms: AtomicU64::new(0),
             fence_seen: AtomicI64::new(0),
             sends_clients_away: AtomicBool::new(false),
             has_hinted_at_width: AtomicBool::new(false),

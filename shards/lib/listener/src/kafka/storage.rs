@@ -420,7 +420,8 @@ pub trait Storage: 'static {
     ) -> Result<PerPartition<PartitionBatches>, Refusal>;
 
     /// Acknowledges and claims records for a member of a share group. Acks count during maintenance, when nothing is claimed.
-    async fn share(&self, _: ShareRequest) -> Result<ShareAnswer, Refusal> {
+    /// Once `_leaving` is ready, it claims no more and answers soon.
+    async fn share(&self, _: ShareRequest, _leaving: impl Future<Output = ()>) -> Result<ShareAnswer, Refusal> {
         Err(Refusal::new(Cause::Forbidden, "Share groups need the broker's own Kafka listener"))
     }
 

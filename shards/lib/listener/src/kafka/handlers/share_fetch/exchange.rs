@@ -2,9 +2,10 @@
 //!
 //! Acks go with a claim that does not wait. A wait is a call of its own, so that a stop can end it and still report them.
 
-use std::{collections::BTreeMap, rc::Rc};
+use std::{collections::BTreeMap, future::pending, rc::Rc};
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use queen_auth::Resource;
 use queen_kafka::{
     KafkaError,
@@ -132,7 +133,8 @@ impl<'c, H: Host> Exchange<'c, H> {
             self.call.require(Resource::Topic(&copy.name()))?;
             pacing::next_part().await;
         }
-        self.call.storage_for(Resource::Group(&request.group))?.share(request).await
+        let leaving = self.call.client.unless_leaving(pending::<()>()).map(drop);
+        self.call.storage_for(Resource::Group(&request.group))?.share(request, leaving).await
     }
 
     fn outcome(&mut self, key: PartitionKey) -> &mut Outcome {
@@ -185,13 +187,14 @@ impl<'c, H: Host> Exchange<'c, H> {
         self.take_claimed(answer).await;
     }
 
-    /// Claims, unless the acks have brought records. What a client that leaves is still given, its session releases.
+    /// Claims, unless the acks have brought records. A stop ends the wait, but what is claimed by then is still sent.
     pub(super) async fn wait_for_records(&mut self) {
         let client = self.call.client;
         if !self.claims.is_empty() {
             let claimed = self.share(self.request(Vec::new(), self.wanted.wait_ms));
             let wait = if self.wanted.wait_ms > 0 { Wait::Wished } else { client.wait.get() };
-            if let Some(answer) = client.waiting(wait, client.unless_leaving(claimed)).await {
+            let answer = client.waiting(wait, claimed).await;
+            if answer.is_ok() || !client.is_leaving.get() {
                 self.take_claimed(answer).await;
             }
         }
@@ -240,7 +243,7 @@ impl<'c, H: Host> Exchange<'c, H> {
         }
         if !revoked.is_empty() {
             revoked.iter().for_each(|&key| self.outcome(key).fetch_error = ErrorCode::TOPIC_AUTHORIZATION_FAILED);
-            Box::pin(self.member.release(self.call.kafka, &revoked)).await;
+            Box::pin(self.member.release(self.call.kafka, &revoked, None)).await;
         }
     }
 

@@ -69,9 +69,8 @@ pub(super) async fn serve(
     if is_last {
         member.close(call.kafka).await;
     } else if forgotten > 0 {
-        // Clients drop the acks for a partition whose leader has moved.
         let forgotten = pacing::sliced(forgotten, || forgotten_keys(&request.forgotten_topics_data)).await;
-        member.release(call.kafka, &forgotten).await;
+        Box::pin(member.leave(call.kafka, &forgotten)).await;
     }
     exchange.wait_for_records().await;
     let (frame, bytes) = response::of_fetch(call, lock_ms(&member), exchange.into_outcomes()).await;
