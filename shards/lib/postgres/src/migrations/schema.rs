@@ -63,6 +63,7 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_3_32.sql")),
     Migration::Additive(include_str!("schema_3_33.sql")),
     Migration::Additive(include_str!("schema_3_34.sql")),
+    Migration::Additive(include_str!("schema_3_35.sql")),
 ];
 
 /// The version that this broker writes.

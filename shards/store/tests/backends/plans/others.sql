@@ -33,6 +33,7 @@ INSERT INTO queen.trace (id, tenant, partition_id, hash, transaction_id, event, 
 INSERT INTO queen.trace_name SELECT tenant, 'other', number FROM queen.trace ON CONFLICT DO NOTHING;
 INSERT INTO queen.kafka_group (tenant, name, fence, state, members, generation, protocol_type, written_us)
     SELECT tenant, 'other-' || n, 0, 'Empty', 0, 0, '', us FROM other ON CONFLICT DO NOTHING;
+INSERT INTO queen.kafka_snapshot_change SELECT tenant, 'other-' || n, 0, '' FROM other ON CONFLICT DO NOTHING;
 INSERT INTO queen.durable_usage SELECT queue, 1, 1, 1 FROM other ON CONFLICT DO NOTHING;
 INSERT INTO queen.aborted_range SELECT md5('partition2')::uuid, :count + n, 0, n, 0 FROM other ON CONFLICT DO NOTHING;
 INSERT INTO queen.kafka_transaction (tenant, name, version, producer_id, epoch, has_timed_out, marker_id, marker_epoch,
