@@ -856,7 +856,8 @@ fn snapshots_of_kafka_groups_survive_a_round_trip() {
     let times = queen_kafka::group::consumer::ConsumerConfig { heartbeat_interval_ms: 1, session_timeout_ms: 2 };
     assert!(queen_kafka::group::AnyGroup::<()>::restore(config, times, &consumer, 0).is_some());
     let embedded = b"\0\x01\0\0\0\x01\0\x01t\xff\xff\xff\xff\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\0";
-    let share = [&[3], &consumer[1..]].concat();
+    // With a change that removes a stranger.
+    let share = [&[3], &consumer[1..], b"\x04\0\0\0\x09\0\0\0\x01\0\0\0\x01z\0\0\0\0\0\0\0\0"].concat();
     assert!(queen_kafka::group::AnyGroup::<()>::restore(config, times, &share, 0).is_some());
     let seeds: [&[u8]; 7] =
         [&seeds[0], &seeds[1], &consumer, &share, b"by_duration:P1DT2H3M4.5S", embedded, br"(\Qa.\E|b{1,9})[a-z]*"];

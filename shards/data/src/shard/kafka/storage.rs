@@ -374,6 +374,10 @@ impl Storage for StoreRole {
         self.shard.grants.features().is_none_or(|on| on.contains(Feature::SharedLeases))
     }
 
+    fn takes_snapshot_changes(&self) -> bool {
+        self.shard.has_feature(Feature::JobControl)
+    }
+
     async fn has_share_groups(&self) -> Result<bool, Refusal> {
         self.shard.confirm_feature(Feature::SharedLeases).await.ok_or(UNAVAILABLE)
     }

@@ -378,6 +378,29 @@ impl<T: Copy> AnyGroup<T> {
         either!(&self.kind, group => group.snapshot())
     }
 
+    /// Lets a share group store changes of its snapshot. An older broker would miss them.
+    pub fn allow_changes(&mut self) {
+        if let Kind::Consumer(group) = &mut self.kind {
+            group.allow_changes();
+        }
+    }
+
+    /// What brings the stored snapshot up to date: a new one, or a change to append to it. The caller has to store that, or
+    /// else to call [`forget_stored`](Self::forget_stored).
+    pub fn take_unstored(&mut self) -> Vec<u8> {
+        match &mut self.kind {
+            Kind::Classic(group) => group.snapshot(),
+            Kind::Consumer(group) => group.take_unstored(),
+        }
+    }
+
+    /// Notes that the store has no snapshot.
+    pub fn forget_stored(&mut self) {
+        if let Kind::Consumer(group) = &mut self.kind {
+            group.forget_stored();
+        }
+    }
+
     fn downgrade_if_classic(&mut self, now_ms: u64) {
         if let Kind::Consumer(group) = &self.kind
             && group.has_only_classic_members()

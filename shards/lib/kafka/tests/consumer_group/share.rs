@@ -1,6 +1,6 @@
 //! Share groups.
 
-use queen_model::kafka::groups::GroupType;
+use queen_model::kafka::groups::{GroupType, SNAPSHOT_CHANGE};
 use queen_wire::kafka::ErrorCode;
 
 use super::*;
@@ -41,4 +41,52 @@ fn the_partitions_of_all_members_together_are_limited() {
     assert!(coordinator.group.memory_bytes() > 20_000_000);
     assert_eq!(beat(coordinator, "late", 0), Err(ErrorCode::GROUP_MAX_SIZE_REACHED));
     assert!(beat(coordinator, "0", -1).is_ok() && beat(coordinator, "late", 0).is_ok());
+}
+
+/// Stores what is new, and returns its size.
+fn store(coordinator: &mut Coordinator, stored: &mut Vec<u8>) -> usize {
+    let bytes = coordinator.group.take_unstored();
+    if !bytes.starts_with(&[SNAPSHOT_CHANGE]) {
+        stored.clear();
+    }
+    stored.extend_from_slice(&bytes);
+    bytes.len()
+}
+
+#[test]
+fn changes_restore_the_group_and_stay_in_proportion_to_it() {
+    let (coordinator, mut stored, mut sizes) = (&mut Coordinator::new(), Vec::new(), Vec::new());
+    coordinator.grow("t", 2);
+    for id in 1000..1500 {
+        beat(coordinator, &id.to_string(), 0).unwrap();
+        coordinator.group.allow_changes();
+        if id >= 1020 {
+            beat(coordinator, &(id - 20).to_string(), -1).unwrap();
+        }
+        if id == 1010 {
+            coordinator.grow("t", 1);
+            coordinator.now_ms += HEARTBEAT_MS;
+        }
+        sizes.push(store(coordinator, &mut stored));
+        let restored = AnyGroup::<()>::restore(CLASSIC, CONSUMER, &stored, 0).unwrap();
+        assert_eq!(restored.describe(), coordinator.group.describe());
+        assert!(stored.len() < 2 * coordinator.group.memory_bytes());
+    }
+    assert!(sizes.iter().filter(|&&bytes| bytes > 200).count() < 10, "{sizes:?}");
+}
+
+#[test]
+fn a_member_that_catches_up_costs_no_write_and_the_next_coordinator_takes_its_epoch() {
+    let (coordinator, mut stored) = (&mut Coordinator::new(), Vec::new());
+    coordinator.grow("t", 2);
+    for id in ["a", "b", "c"] {
+        beat(coordinator, id, 0).unwrap();
+        coordinator.group.allow_changes();
+        store(coordinator, &mut stored);
+    }
+    let revision = coordinator.group.revision();
+    assert_eq!((beat(coordinator, "a", 1), coordinator.group.revision()), (Ok((3, Some(2))), revision));
+    coordinator.group = AnyGroup::restore(CLASSIC, CONSUMER, &stored, 0).unwrap();
+    let fenced = Err(ErrorCode::FENCED_MEMBER_EPOCH);
+    assert_eq!([4, 3, 2].map(|epoch| beat(coordinator, "a", epoch)), [fenced, Ok((3, None)), fenced]);
 }

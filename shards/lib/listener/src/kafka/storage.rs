@@ -519,6 +519,11 @@ pub trait Storage: 'static {
         false
     }
 
+    /// Whether a group's write may bring a [change](queen_model::kafka::groups::SNAPSHOT_CHANGE) of its snapshot.
+    fn takes_snapshot_changes(&self) -> bool {
+        false
+    }
+
     /// Whether share groups are on. Only then are the next five methods called.
     async fn has_share_groups(&self) -> Result<bool, Refusal> {
         Ok(false)

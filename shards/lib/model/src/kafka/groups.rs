@@ -217,6 +217,9 @@ pub struct TakenGroup {
     pub snapshot: Vec<u8>,
 }
 
+/// The first byte of a change of a snapshot. Only a store with the feature `job-control` may have those.
+pub const SNAPSHOT_CHANGE: u8 = 4;
+
 /// A write of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupWrite {
@@ -228,7 +231,8 @@ pub struct GroupWrite {
     pub presence: Presence,
     /// Whether to write that even if no offset changes.
     pub renews_presence: bool,
-    /// A new snapshot of its members, which only comes with a renewed presence. An empty one removes the stored one.
+    /// A new snapshot of its members, which only comes with a renewed presence. An empty one removes the stored one,
+    /// and a [change](SNAPSHOT_CHANGE) is appended to it.
     pub snapshot: Option<Vec<u8>>,
     /// Offsets. Of several for one partition, the last counts.
     pub offsets: Vec<OffsetWrite>,
@@ -371,6 +375,12 @@ pub struct OffsetChanges {
 }
 
 impl GroupWrite {
+    /// What it appends to the stored snapshot, if it does not replace that.
+    #[must_use]
+    pub fn snapshot_change(&self) -> Option<&[u8]> {
+        self.snapshot.as_deref().filter(|bytes| bytes.starts_with(&[SNAPSHOT_CHANGE]))
+    }
+
     /// The queues and the partitions whose stored offsets [`changes`](Self::changes) needs. Each is named once: a request
     /// may repeat a partition in four bytes, and its cursor has up to 4 KiB of metadata.
     #[must_use]

@@ -95,7 +95,7 @@ const TAKE_OVER: Sql = Sql {
         has_snapshot!(),
         " THEN k.snapshot END
         WHERE $3 IS NULL OR k.fence < $3
-        RETURNING k.fence, k.generation, coalesce(k.snapshot, ''), k.consumer_generation, k.protocol_type"
+        RETURNING k.fence, k.generation, k.snapshot IS NOT NULL, k.consumer_generation, k.protocol_type"
     ),
     types: &[Type::UUID, Type::TEXT, Type::INT8, Type::TEXT],
 };
@@ -106,7 +106,12 @@ const HAS_SNAPSHOT: Sql = Sql {
 };
 
 const SNAPSHOT: Sql = Sql {
-    text: concat!("SELECT k.snapshot FROM queen.kafka_group k WHERE tenant = $1 AND name = $2 AND ", has_snapshot!()),
+    text: concat!(
+        "SELECT k.snapshot || coalesce((SELECT string_agg(c.data, '' ORDER BY c.number) FROM queen.kafka_snapshot_change c
+            WHERE c.tenant = $1 AND c.name = $2), '')
+        FROM queen.kafka_group k WHERE tenant = $1 AND name = $2 AND ",
+        has_snapshot!()
+    ),
     types: &[Type::UUID, Type::TEXT],
 };
 
@@ -168,9 +173,10 @@ const IDLE: Sql = Sql {
 
 const FORGET: Sql = Sql {
     text: concat!(
-        "DELETE FROM queen.kafka_group WHERE tenant = $1 AND name = $2 AND (members = 0 OR written_us < ",
+        "WITH gone AS (DELETE FROM queen.kafka_group WHERE tenant = $1 AND name = $2 AND (members = 0 OR written_us < ",
         now_us!(),
-        " - $3)"
+        " - $3) RETURNING 1)
+        DELETE FROM queen.kafka_snapshot_change WHERE tenant = $1 AND name = $2 AND EXISTS (SELECT FROM gone)"
     ),
     types: &[Type::UUID, Type::TEXT, Type::INT8],
 };
@@ -308,10 +314,24 @@ macro_rules! write_presence {
 
 /// Writes the group's row if the fence allows it, and then its offsets. Returns no row if the fence is too low.
 ///
-/// Parameters: 1 tenant, 2 group, 3 fence, 4-7 presence, 8-14 offsets, 15 snapshot, 16 the group's type.
+/// Parameters: 1 tenant, 2 group, 3 fence, 4-7 presence, 8-14 offsets, 15 snapshot, 16 the group's type, 17 a change of
+/// the snapshot. That gets a row of its own, because the server would log the whole column again.
 pub(crate) const WRITE: Sql = Sql {
-    text: concat!("WITH ", write_presence!("true"), write_offsets!()),
-    types: types![group, TEXT, INT4, INT4, TEXT, offset_changes, BYTEA, INT4],
+    text: concat!(
+        "WITH ",
+        write_presence!("true"),
+        "replaced AS (
+            DELETE FROM queen.kafka_snapshot_change
+            WHERE $15 IS NOT NULL AND tenant = $1 AND name = $2 AND EXISTS (SELECT FROM owned)
+        ), appended AS (
+            INSERT INTO queen.kafka_snapshot_change (tenant, name, number, data)
+            SELECT $1, $2, coalesce((SELECT number + 1 FROM queen.kafka_snapshot_change WHERE tenant = $1 AND name = $2
+                ORDER BY number DESC LIMIT 1), 0), $17
+            FROM owned WHERE $17 IS NOT NULL
+        ), ",
+        write_offsets!()
+    ),
+    types: types![group, TEXT, INT4, INT4, TEXT, offset_changes, BYTEA, INT4, BYTEA],
 };
 
 /// The same for a write that only moves cursors. It finds out itself which of them differ, and keeps the ranges. It also
@@ -448,7 +468,9 @@ impl Run<TakeGroup> for Db<'_> {
         let Some(row) = rows.first() else { return stored_fence(session, group).await.map(Err) };
         let generation = get(row, 1)?;
         let group_type = GroupType::stored(get(row, 3)?, generation, get(row, 4)?);
-        Ok(Ok(TakenGroup { fence: get(row, 0)?, generation, group_type, snapshot: get(row, 2)? }))
+        // The takeover itself would not see the change of a write that it has waited for.
+        let snapshot = if get(row, 2)? { self.run(&GetSnapshot { group: group.clone() }).await? } else { Vec::new() };
+        Ok(Ok(TakenGroup { fence: get(row, 0)?, generation, group_type, snapshot }))
     }
 }
 
@@ -572,8 +594,9 @@ pub(crate) fn write_columns<'a>(write: &'a GroupWrite, changes: &'a OffsetChange
     columns.add_one(presence.generation);
     columns.add_one(&*presence.protocol_type);
     columns.add_offset_changes(random::number(), changes);
-    columns.add_one(snapshot);
+    columns.add_one(snapshot.as_deref().filter(|_| write.snapshot_change().is_none()));
     columns.add_one(presence.consumer_generation());
+    columns.add_one(write.snapshot_change());
     columns
 }
 

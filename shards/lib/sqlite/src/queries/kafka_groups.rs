@@ -183,6 +183,13 @@ fn replace_snapshot(connection: &Connection, group: &GroupId, snapshot: &[u8]) -
     Ok(has_room)
 }
 
+/// Returns false if the group is left without a snapshot.
+fn append_to_snapshot(connection: &Connection, group: &GroupId, change: &[u8]) -> Result<bool> {
+    let sql = "SELECT data FROM kafka_snapshot WHERE tenant = ?1 AND name = ?2";
+    let stored: Option<Vec<u8>> = connection.first(sql, params![group.tenant.0, group.name], |row| row.get(0))?;
+    stored.map_or(Ok(false), |stored| replace_snapshot(connection, group, &[&stored, change].concat()))
+}
+
 impl Run<ListUnattended> for FileReader<'_> {
     /// Every takeover was by this broker, so its name stands for all groups.
     async fn run(&self, ListUnattended { after, or_taken_by }: &ListUnattended) -> Result<Vec<GroupId>> {
@@ -340,9 +347,10 @@ fn write(connection: &Connection, write: &GroupWrite, now_us: i64) -> Result<Gro
             presence.consumer_generation()
         ],
     )?;
-    let lacks_snapshot = match &write.snapshot {
-        Some(snapshot) => !replace_snapshot(connection, group, snapshot)?,
-        None => false,
+    let lacks_snapshot = match (write.snapshot_change(), &write.snapshot) {
+        (Some(change), _) => !append_to_snapshot(connection, group, change)?,
+        (None, Some(snapshot)) => !replace_snapshot(connection, group, snapshot)?,
+        (None, None) => false,
     };
     Ok(GroupOutcome::Written { lacks_snapshot, changed: write_offsets(connection, group, &changes, now_us)? })
 }

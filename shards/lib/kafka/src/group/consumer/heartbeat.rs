@@ -86,7 +86,8 @@ impl ConsumerGroup {
         let has_missed_response = progress.previous_epochs.contains(&sent)
             && !member.is_away()
             && heartbeat.owned.as_ref().is_some_and(|owned| owned.iter().all(is_own));
-        if sent == progress.epoch || has_missed_response {
+        let is_ahead = progress.may_be_ahead && (progress.epoch..=self.epoch).contains(&sent);
+        if sent == progress.epoch || has_missed_response || is_ahead {
             return Ok(member);
         }
         let epoch = progress.epoch;

@@ -82,6 +82,8 @@ pub struct Progress {
     pub epoch: i32,
     /// The epoch before this one, and the one that the member sent then. They differ if it had missed a response.
     pub previous_epochs: [i32; 2],
+    /// Whether it may have been given a later epoch, which a share group need not store.
+    pub may_be_ahead: bool,
     /// What it is to read in the end, what it may read now, and what it has been told to give up.
     pub target: Partitions,
     pub assigned: Partitions,

@@ -90,6 +90,8 @@ pub(super) struct ConsumerGroup {
     /// The name of each topic of which a member holds a partition or is to get one. It may be deleted by now.
     topic_names: BTreeMap<Uuid, Arc<str>>,
     revision: u64,
+    /// Only if it is a share group whose store takes changes.
+    changes: Option<snapshot::Changes>,
 }
 
 /// Also the error for an unknown group. Apache Kafka's `GROUP_ID_NOT_FOUND` is fatal in clients, and a facade forgets
@@ -113,6 +115,7 @@ impl ConsumerGroup {
             subscriptions: Subscriptions::default(),
             topic_names: BTreeMap::new(),
             revision: 0,
+            changes: None,
         }
     }
 
@@ -143,6 +146,7 @@ impl ConsumerGroup {
         let outcomes =
             Vec::from_iter(found.iter().map(|(subscription, topics)| self.subscriptions.update(subscription, topics)));
         if outcomes.contains(&Ok(true)) {
+            self.forget_stored();
             self.raise_epoch();
         }
         outcomes.into_iter().try_for_each(|outcome| outcome.map(drop))
@@ -263,13 +267,13 @@ impl ConsumerGroup {
         self.check_admission(id, &declared, previous)?;
         declared.subscription = self.subscriptions.acquire(&declared.subscription, found)?;
         let (mut progress, mut needs_targets) = (Progress::new(now_ms), true);
-        if let Some(previous) = previous_id.map(|id| self.members.remove(id)) {
-            self.subscriptions.release(&previous.declared.subscription);
+        if let Some(previous) = previous_id.map(|id| self.remove(id)) {
             needs_targets = previous.declared.subscription != declared.subscription
                 || previous.is_classic() != declared.is_classic();
             progress = previous.progress;
         }
         self.members.insert(Member { id: id.clone(), declared, progress });
+        self.note_change_of(id);
         self.revision += 1;
         if needs_targets || self.members.elect_assignor() != self.assignor && self.assignment_epoch == self.epoch {
             self.raise_epoch();
@@ -294,9 +298,15 @@ impl ConsumerGroup {
 
     /// Removes a member, whose partitions are free at once.
     fn evict(&mut self, id: &str) {
+        self.remove(id);
+        self.raise_epoch();
+    }
+
+    fn remove(&mut self, id: &str) -> Member {
         let member = self.members.remove(id);
         self.subscriptions.release(&member.declared.subscription);
-        self.raise_epoch();
+        self.note_change_of(&member.id);
+        member
     }
 
     fn raise_epoch(&mut self) {

@@ -32,10 +32,11 @@ impl ConsumerGroup {
     pub(super) fn answer_share_member(&mut self, heartbeat: &Heartbeat, now_ms: u64) -> Response<'static> {
         let (id, epoch) = (&heartbeat.member.member_id, self.epoch);
         self.members.update(id, |progress, _| {
-            progress.heard_ms = now_ms;
+            (progress.heard_ms, progress.may_be_ahead) = (now_ms, false);
             if progress.epoch != epoch {
                 progress.previous_epochs = [mem::replace(&mut progress.epoch, epoch), heartbeat.epoch];
-                self.revision += 1;
+                // Otherwise each join would cost a write for every member.
+                self.revision += u64::from(self.changes.is_none());
             }
         });
         let topics = self.subscriptions.topics_of(&self.members[id].declared.subscription).iter();

@@ -2,17 +2,22 @@
 //!
 //! A snapshot has all but the deadlines, which start anew. Its primitives are those of [`crate::group::encoding`].
 //!
+//! That of a share group may be followed by changes, so that a join costs the same in a group of any size. Each removes some
+//! members, and then adds some.
+//!
 //! ```text
-//! snapshot     = format:u8 epoch:i32 assignment_epoch:i32 assignor [topic_id name] [subscription] [member]
+//! snapshot     = format:u8 epoch:i32 assignment_epoch:i32 assignor [topic_id name] [subscription] [member] change*
+//! change       = 4:u8 epoch:i32 [id] [subscription] [member]
 //! subscription = [name] [regex] [topic_id name width:u32]
 //! member       = id [instance_id] profile [rack_id] [assignor] subscription:u32 epoch:i32 previous:i32 previous:i32
 //!                target:partitions assigned:partitions revoking:partitions
 //! partitions   = [topic_id [index:i32]]
 //! ```
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::{BTreeMap, BTreeSet}, mem, sync::Arc};
 
 use bytes::BufMut;
+use queen_model::kafka::groups::SNAPSHOT_CHANGE;
 use queen_wire::kafka::Uuid;
 
 use super::{
@@ -23,6 +28,7 @@ use super::{
 use crate::group::{
     MEMBERS_MAX,
     encoding::{Input, put_bytes, put_list, put_optional_text, put_profile},
+    members::MemberId,
 };
 
 /// The first byte. That of a classic group is 1.
@@ -33,7 +39,53 @@ const FORMAT: u8 = 2;
 /// That of a share group, whose members have no partitions of their own.
 const SHARE_FORMAT: u8 = 3;
 
+/// How a share group differs from what is stored of it.
+#[derive(Debug, Default)]
+pub(super) struct Changes {
+    /// Those that have joined, left or changed since the last write.
+    members: BTreeSet<MemberId>,
+    /// The size of the changes behind the stored snapshot. `None` if that has to be replaced.
+    stored_bytes: Option<usize>,
+}
+
 impl ConsumerGroup {
+    /// Has a share group store changes from now on.
+    pub(in crate::group) fn allow_changes(&mut self) {
+        if self.is_share() {
+            self.changes.get_or_insert_default();
+        }
+    }
+
+    pub(super) fn note_change_of(&mut self, id: &MemberId) {
+        if let Some(Changes { members, stored_bytes: Some(_) }) = &mut self.changes {
+            members.insert(id.clone());
+        }
+    }
+
+    /// Has the next write bring a whole snapshot.
+    pub(in crate::group) fn forget_stored(&mut self) {
+        self.changes.iter_mut().for_each(|changes| *changes = Changes::default());
+    }
+
+    /// What the next write brings: a change, unless the stored ones have outgrown the group, or else a snapshot.
+    pub(in crate::group) fn take_unstored(&mut self) -> Vec<u8> {
+        let Some(Changes { members: ids, stored_bytes }) = self.changes.as_mut().map(mem::take) else {
+            return self.snapshot();
+        };
+        let Some(stored_bytes) = stored_bytes.filter(|&bytes| bytes < self.declared_bytes() && self.members() > 0) else {
+            self.changes = Some(Changes { stored_bytes: (self.members() > 0).then_some(0), ..Changes::default() });
+            return self.snapshot();
+        };
+        let mut out = vec![SNAPSHOT_CHANGE];
+        out.put_i32(self.epoch);
+        put_list(&mut out, ids.iter(), |out, id| put_bytes(out, id.as_bytes()));
+        let members = Vec::from_iter(ids.iter().filter_map(|id| self.members.get(id)));
+        let subscriptions = BTreeSet::from_iter(members.iter().map(|member| &member.declared.subscription));
+        self.put_members(&mut out, &Vec::from_iter(subscriptions), members.into_iter());
+        self.changes = Some(Changes { stored_bytes: Some(stored_bytes + out.len()), ..Changes::default() });
+        out
+    }
+
     /// The group's snapshot, or nothing if it has no members.
     pub(in crate::group) fn snapshot(&self) -> Vec<u8> {
         if self.members.is_empty() {
@@ -44,20 +96,30 @@ impl ConsumerGroup {
         out.put_i32(self.assignment_epoch);
         put_bytes(&mut out, self.assignor.name().as_bytes());
         put_list(&mut out, self.topic_names.iter(), |out, (id, name)| put_topic(out, *id, name));
-        put_list(&mut out, self.subscriptions.iter(), |out, (subscription, entry)| {
+        let subscriptions = Vec::from_iter(self.subscriptions.iter().map(|(shared, _)| shared));
+        self.put_members(&mut out, &subscriptions, self.members.iter());
+        out
+    }
+
+    fn put_members<'m>(
+        &self,
+        out: &mut Vec<u8>,
+        subscriptions: &[&Arc<Subscription>],
+        members: impl ExactSizeIterator<Item = &'m Member>,
+    ) {
+        put_list(out, subscriptions.iter(), |out, subscription| {
             put_list(out, subscription.names.iter(), |out, name| put_bytes(out, name.as_bytes()));
             put_optional_text(out, subscription.regex.as_deref());
-            put_list(out, entry.topics.iter(), |out, topic| {
+            put_list(out, self.subscriptions.topics_of(subscription).iter(), |out, topic| {
                 put_topic(out, topic.id, &topic.name);
                 out.put_u32(topic.width);
             });
         });
         // Members share the very copy that is listed.
-        let places = BTreeMap::from_iter(self.subscriptions.iter().map(|(shared, _)| Arc::as_ptr(shared)).zip(0..));
-        put_list(&mut out, self.members.iter(), |out, member| {
+        let places = BTreeMap::from_iter(subscriptions.iter().map(|shared| Arc::as_ptr(shared)).zip(0..));
+        put_list(out, members, |out, member| {
             put_member(out, member, places[&Arc::as_ptr(&member.declared.subscription)]);
         });
-        out
     }
 
     /// The group of a snapshot. Each member has its whole session timeout to come back. `None` if the bytes are not a
@@ -73,19 +135,37 @@ impl ConsumerGroup {
             topic_names: input.list(read_topic)?.into_iter().collect(),
             ..empty
         };
+        group.read_members(input, now_ms)?;
+        while let Some(mark) = input.take(1) {
+            if mark != [SNAPSHOT_CHANGE] || !group.is_share() {
+                return None;
+            }
+            group.epoch = input.number()?.try_into().ok()?;
+            for id in input.list(Input::text)? {
+                if group.members.get(id).is_some() {
+                    group.remove(id);
+                }
+            }
+            group.read_members(input, now_ms)?;
+        }
+        (group.members() > 0).then_some(group)
+    }
+
+    fn read_members(&mut self, input: &mut Input<'_>, now_ms: u64) -> Option<()> {
         let listed = input.list(read_subscription)?;
         let subscriptions = Vec::from_iter(listed.iter().map(|(subscription, _)| Arc::clone(subscription)));
         let found = Found::from_iter(listed);
-        for _ in 0..input.number().filter(|count| (1..=MEMBERS_MAX).contains(&(*count as usize)))? {
-            let mut member = read_member(input, &subscriptions, now_ms).filter(|member| group.has_room_for(member))?;
-            member.declared.subscription = group.subscriptions.acquire(&member.declared.subscription, &found).ok()?;
+        for _ in 0..input.number().filter(|&count| self.members() + count as usize <= MEMBERS_MAX)? {
+            let mut member = read_member(input, &subscriptions, now_ms).filter(|member| self.has_room_for(member))?;
+            member.declared.subscription = self.subscriptions.acquire(&member.declared.subscription, &found).ok()?;
             if !member.is_classic() {
-                member.declared.profile.session_timeout_ms = config.session_timeout_ms;
+                member.declared.profile.session_timeout_ms = self.config.session_timeout_ms;
             }
             member.progress.deadline_ms = (!member.progress.revoking.is_empty()).then(|| member.deadline_from(now_ms));
-            group.members.insert(member);
+            member.progress.may_be_ahead = self.is_share();
+            self.members.insert(member);
         }
-        input.0.is_empty().then_some(group)
+        Some(())
     }
 
     /// Whether a member of a snapshot agrees with what has been read before it.

@@ -222,6 +222,9 @@ impl<'k, H: Host> Coordinator<'k, H> {
             if !self.has_kept_group() {
                 return Ok(End::Outdated);
             }
+            if self.kafka.storage().takes_snapshot_changes() {
+                self.group.allow_changes();
+            }
             let (now_ms, mut is_over) = (self.kafka.host.now_ms(), false);
             let (generation, mut left) = (self.group.generation(), 0..self.mailbox.count());
             while !is_over
@@ -238,7 +241,8 @@ impl<'k, H: Host> Coordinator<'k, H> {
                 }
                 self.receive_sliced(request, found, sender, now_ms).await;
                 // Each join may compute a new assignment, and those that are applied wait for the write.
-                is_over = self.has_been_large && self.group.generation() != generation;
+                let assigns = self.group.group_type() != GroupType::Share;
+                is_over = assigns && self.has_been_large && self.group.generation() != generation;
             }
             self.answer_heartbeats().await;
             self.cancel_abandoned(now_ms);
@@ -420,6 +424,7 @@ impl<'k, H: Host> Coordinator<'k, H> {
             self.lacks_snapshot = written.lacks_snapshot;
         }
         if written.lacks_snapshot {
+            self.group.forget_stored();
             let reason = "the disk is full; they have to join again if the broker restarts before it has room";
             self.kafka.warn(None, "cannot store the members of a Kafka group", reason);
         }
@@ -449,15 +454,16 @@ impl<'k, H: Host> Coordinator<'k, H> {
         written
     }
 
-    /// The group's snapshot, or nothing if the memory limit leaves no room to write it.
-    fn snapshot(&self) -> Vec<u8> {
+    /// The group's snapshot or its change, or nothing if the memory limit leaves no room to write a snapshot.
+    fn snapshot(&mut self) -> Vec<u8> {
         let bytes = self.group.memory_bytes() * SNAPSHOT_COPIES;
         if self.kafka.config.within_limit(bytes) < bytes {
             let reason = "they are too large for the memory limit, and have to join again if the broker restarts";
             self.kafka.warn(None, "cannot store the members of a Kafka group", reason);
+            self.group.forget_stored();
             return Vec::new();
         }
-        self.group.snapshot()
+        self.group.take_unstored()
     }
 
     fn unless_fenced<T>(&self, result: Result<Result<T, Fenced>, Refusal>) -> Result<T, ErrorCode> {
