@@ -3,7 +3,10 @@
 use std::{cell::Cell, future::poll_fn, pin::pin, rc::Rc, sync::Arc};
 
 use futures_channel::oneshot::Receiver;
-use futures_util::{FutureExt, future::{Either, select}};
+use futures_util::{
+    FutureExt,
+    future::{Either, select},
+};
 use queen_contracts::{
     DurableUsage,
     control::Control,
@@ -157,7 +160,11 @@ impl StoreLane {
     }
 
     /// The same for a request that is cancelled once `cancel` is ready. Its answer has what could not be undone.
-    pub(crate) async fn request_until(&self, request: Request, cancel: impl Future<Output = ()>) -> Result<Answer, Failure> {
+    pub(crate) async fn request_until(
+        &self,
+        request: Request,
+        cancel: impl Future<Output = ()>,
+    ) -> Result<Answer, Failure> {
         let mut asked = self.ask_parked(request).map_err(|error| Failure::Unavailable(error.to_string().into()))?;
         if let Either::Left((reply, _)) = select(&mut asked, pin!(cancel)).await {
             return logged(reply.answer);

@@ -25,6 +25,7 @@ mod hangs;
 mod host;
 mod logins;
 mod observation;
+mod open_batches;
 mod pacing;
 mod registry;
 mod share_sessions;

@@ -8,14 +8,19 @@ use std::{
     future::pending,
     sync::{
         Arc, Weak,
-        atomic::{AtomicUsize, Ordering::{Acquire, Relaxed}},
+        atomic::{
+            AtomicUsize,
+            Ordering::{Acquire, Relaxed},
+        },
     },
 };
 
 use arc_swap::ArcSwap;
 use crossbeam_skiplist::SkipMap;
 use queen_fabric::budget::{Pool, PoolPermit};
-use queen_kafka::{KafkaError, cluster::Cluster, config::group::ShareConfigs, share_session::ShareSession, topic::TopicRef};
+use queen_kafka::{
+    KafkaError, cluster::Cluster, config::group::ShareConfigs, share_session::ShareSession, topic::TopicRef,
+};
 use queen_model::{
     id::LeaseId,
     kafka::{
@@ -109,7 +114,15 @@ impl Member {
         now_ms: Millis,
     ) -> Arc<Self> {
         let configs = ArcSwap::from_pointee((configs, now_ms));
-        Arc::new(Self { group, lease, holder, opened_ms: now_ms, state: ArcSwap::default(), turn: AtomicUsize::new(0), configs })
+        Arc::new(Self {
+            group,
+            lease,
+            holder,
+            opened_ms: now_ms,
+            state: ArcSwap::default(),
+            turn: AtomicUsize::new(0),
+            configs,
+        })
     }
 
     /// Takes the session to its next epoch. `step` adds or forgets `named` partitions.
@@ -168,7 +181,8 @@ impl Member {
 
     /// Releases its records in the partitions that it no longer fetches here, unless it was made to move. They are sorted.
     pub(super) async fn leave(&self, kafka: &Kafka<impl Host>, partitions: &[PartitionKey]) {
-        if partitions.is_empty() || kafka.host.will_stop() || kafka.host.refuses_clients() || kafka.sends_clients_away() {
+        if partitions.is_empty() || kafka.host.will_stop() || kafka.host.refuses_clients() || kafka.sends_clients_away()
+        {
             return;
         }
         kafka.confirm_view().await;
@@ -179,7 +193,12 @@ impl Member {
 
     /// Releases its records in these partitions, or only in those that this broker leads in `cluster`. If storage refuses,
     /// they return when their leases expire.
-    pub(super) async fn release(&self, kafka: &Kafka<impl Host>, partitions: &[PartitionKey], cluster: Option<&Cluster>) {
+    pub(super) async fn release(
+        &self,
+        kafka: &Kafka<impl Host>,
+        partitions: &[PartitionKey],
+        cluster: Option<&Cluster>,
+    ) {
         let credential = Credential::on_behalf_of(self.group.tenant);
         for keys in partitions.chunk_by(|one, next| one.topic == next.topic) {
             let topic = TopicRef::Id(keys[0].topic);
@@ -187,7 +206,8 @@ impl Member {
             let Some(copy) = found else { continue };
             let (name, width) = (copy.name(), copy.get().width());
             let leaders = pacing::collect(cluster.into_iter().flat_map(|cluster| cluster.leaders(&name, width))).await;
-            let stays = |key: &&PartitionKey| leaders.get(key.index as usize).is_none_or(|&id| id == kafka.config.node.id);
+            let stays =
+                |key: &&PartitionKey| leaders.get(key.index as usize).is_none_or(|&id| id == kafka.config.node.id);
             for keys in keys.chunks(CALL_PARTITIONS_MAX) {
                 let partitions = keys.iter().filter(stays).map(|key| copy.get().partition(key.index));
                 let settles = partitions.map(|of| ShareSettle { of, acks: Vec::new(), releases_rest: true });

@@ -1,7 +1,7 @@
 //! What the shards of a node share for Kafka's clients.
 
 use std::sync::{
-    OnceLock,
+    Arc, OnceLock,
     atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize},
 };
 
@@ -9,7 +9,10 @@ use arc_swap::ArcSwap;
 use queen_fabric::budget::Pool;
 use queen_kafka::registry::{Duplicate, View};
 
-use super::{KafkaConfig, departure::Departure, groups::GroupUsage, hangs::Hangs, share_sessions::ShareSessions, signal::Signal};
+use super::{
+    KafkaConfig, departure::Departure, groups::GroupUsage, hangs::Hangs, open_batches::OpenBatches,
+    share_sessions::ShareSessions, signal::Signal,
+};
 use crate::net::requests::Turns;
 
 const GROUP_REQUESTS_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -27,6 +30,7 @@ pub struct KafkaShared {
     /// The number of partitions in all fetch sessions.
     pub(super) session_partitions: AtomicUsize,
     pub(super) share_sessions: ShareSessions,
+    pub(super) open_batches: Arc<OpenBatches>,
     /// Who may complete a frame, and who may serve a request, when memory is short.
     pub(super) reading_turns: Turns,
     pub(super) serving_turns: Turns,
@@ -65,6 +69,7 @@ impl KafkaShared {
             in_advance: Pool::new(config.max_buffered_bytes / 4),
             session_partitions: AtomicUsize::new(0),
             share_sessions: ShareSessions::new(config),
+            open_batches: OpenBatches::new(config),
             reading_turns: Turns::default(),
             serving_turns: Turns::default(),
             holding_turns: (0..1024).map(|_| Turns::default()).collect(),

@@ -115,10 +115,16 @@ impl<'a> RecordBatch<'a> {
         u32::from_be_bytes(self.field(COUNT_AT))
     }
 
+    /// The checksum in its header.
+    #[must_use]
+    pub fn checksum(self) -> u32 {
+        u32::from_be_bytes(self.field(CRC_AT))
+    }
+
     /// Whether its checksum is right.
     #[must_use]
     pub fn is_intact(self) -> bool {
-        checksum(self.0) == u32::from_be_bytes(self.field(CRC_AT))
+        checksum(self.0) == self.checksum()
     }
 
     /// How its records are compressed. `None` if the codec is unknown.
@@ -195,6 +201,17 @@ impl<'a> RecordBatch<'a> {
         set(&mut batch, TIME_MAX_AT, &time_ms.to_be_bytes());
         set_checksum(&mut batch);
         batch
+    }
+
+    /// Writes the header of a batch that has some of its records, decompressed. The last of them has this offset delta.
+    pub(super) fn finish_excerpt(self, batch: &mut [u8], count: u32, last_delta: u32) {
+        let length = (batch.len() - LEADER_EPOCH_AT) as u32;
+        set(batch, 0, &self.0[..HEADER_BYTES]);
+        set(batch, LENGTH_AT, &length.to_be_bytes());
+        set(batch, ATTRIBUTES_AT, &(self.attributes() & !CODEC).to_be_bytes());
+        set(batch, LAST_DELTA_AT, &last_delta.to_be_bytes());
+        set(batch, COUNT_AT, &count.to_be_bytes());
+        set_checksum(batch);
     }
 
     /// A copy that is compressed with LZ4, if its records of `plain_bytes` have shrunk too far for an older broker.

@@ -8,6 +8,7 @@ pub mod batch;
 pub mod buffer;
 pub mod compression;
 pub mod convert;
+pub mod cut;
 pub mod envelope;
 pub mod epochs;
 pub mod facade_keys;

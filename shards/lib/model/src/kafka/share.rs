@@ -1,16 +1,12 @@
 //! What a member of a share group asks of the log: acks by offset, and a claim of further records.
 
-use std::{ops::Range, sync::Arc};
+use std::{iter, ops::Range, sync::Arc};
 
 use bytes::Bytes;
 use queen_ids::TenantId;
 use ring::digest::{Context, SHA256};
 
-use super::{
-    convert,
-    epochs::LeaderEpochs,
-    request::{PartitionError, PartitionKey, TopicPartition},
-};
+use super::request::{PartitionError, PartitionKey, TopicPartition};
 use crate::{
     id::{LeaseId, Uuid},
     request::{Slice, Start},
@@ -102,7 +98,7 @@ pub struct ShareAnswer {
     pub settled: Vec<Result<(), SettleError>>,
     /// The partitions that have records or an error, in the order of their turns. The records of each ascend.
     pub claimed: Vec<(PartitionKey, Result<Vec<Acquired>, PartitionError>)>,
-    /// About the size of their [batches].
+    /// About the size of their [parts], with stored batches as a whole.
     pub bytes: usize,
 }
 
@@ -115,30 +111,33 @@ pub struct Acquired {
     pub delivery: u32,
 }
 
-/// The size of those records that are not stored as batches, so that [`batches`] has to convert them.
-#[must_use]
-pub fn rendered_bytes(acquired: &[Acquired]) -> usize {
-    let slices = acquired.iter().map(|run| &run.slice).filter(|slice| slice.segment.format() == Format::Records);
-    slices.map(|slice| slice.segment.bytes_between(slice.from, slice.to)).sum()
+/// A piece of the response for a partition.
+#[derive(Debug)]
+pub enum Part<'a> {
+    /// Messages that have to be [rendered](super::convert::render_run) as a batch.
+    Messages(&'a Slice),
+    /// A stored batch, which shares the cache's memory, and the offsets that were acquired of it.
+    Batch(Bytes, Vec<Range<u64>>),
 }
 
-/// The batches that contain these records of one partition. Stored batches are whole, and share the cache's memory.
-#[must_use]
-pub fn batches(acquired: &[Acquired], epochs: &LeaderEpochs) -> Vec<Bytes> {
-    let (mut batches, mut sent_until) = (Vec::new(), 0);
-    for Acquired { slice: Slice { segment, from, to }, .. } in acquired {
-        if segment.format() == Format::Records {
-            batches.push(convert::render_run(segment, *from..*to, epochs.at(*from)).into());
-            continue;
+/// The pieces that contain these records of one partition.
+pub fn parts(acquired: &[Acquired]) -> impl Iterator<Item = Part<'_>> {
+    let (mut slices, mut done_until) = (acquired.iter().map(|run| &run.slice).peekable(), 0);
+    iter::from_fn(move || {
+        loop {
+            let Slice { segment, from, to } = *slices.peek()?;
+            if segment.format() == Format::Records {
+                return slices.next().map(Part::Messages);
+            }
+            let start = done_until.max(*from);
+            let Some((bytes, next)) = segment.fitting(start, 0, true).filter(|_| start < *to) else {
+                slices.next();
+                continue;
+            };
+            let within = slices.clone().take_while(|slice| slice.from < next);
+            let offsets = within.map(|slice| slice.from.max(start)..slice.to.min(next)).collect();
+            done_until = next;
+            return segment.share(bytes).next().map(|batch| Part::Batch(batch, offsets));
         }
-        let (mut offset, mut bytes) = (sent_until.max(*from), None::<Range<usize>>);
-        while offset < *to
-            && let Some((batch, next)) = segment.fitting(offset, 0, true)
-        {
-            (offset, bytes) = (next, Some(bytes.map_or(batch.start, |before| before.start)..batch.end));
-        }
-        batches.extend(bytes.into_iter().flat_map(|bytes| segment.share(bytes)));
-        sent_until = offset;
-    }
-    batches
+    })
 }

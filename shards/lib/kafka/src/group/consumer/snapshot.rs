@@ -14,7 +14,11 @@
 //! partitions   = [topic_id [index:i32]]
 //! ```
 
-use std::{collections::{BTreeMap, BTreeSet}, mem, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    sync::Arc,
+};
 
 use bytes::BufMut;
 use queen_model::kafka::groups::SNAPSHOT_CHANGE;
@@ -72,7 +76,8 @@ impl ConsumerGroup {
         let Some(Changes { members: ids, stored_bytes }) = self.changes.as_mut().map(mem::take) else {
             return self.snapshot();
         };
-        let Some(stored_bytes) = stored_bytes.filter(|&bytes| bytes < self.declared_bytes() && self.members() > 0) else {
+        let Some(stored_bytes) = stored_bytes.filter(|&bytes| bytes < self.declared_bytes() && self.members() > 0)
+        else {
             self.changes = Some(Changes { stored_bytes: (self.members() > 0).then_some(0), ..Changes::default() });
             return self.snapshot();
         };

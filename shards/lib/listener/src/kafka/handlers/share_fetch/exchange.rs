@@ -15,10 +15,11 @@ use queen_kafka::{
 use queen_model::{
     id::{QueueId, Uuid},
     kafka::{
-        convert::QUICK_BYTES,
+        convert::{self, QUICK_BYTES},
         request::{PartitionError, PartitionKey, TopicPartition},
-        share::{self, Acquired, SettleError, ShareAnswer, ShareRequest, ShareSettle},
+        share::{self, Acquired, Part, SettleError, ShareAnswer, ShareRequest, ShareSettle},
     },
+    request::Slice,
 };
 use queen_runtime as rt;
 use queen_wire::kafka::{
@@ -254,15 +255,26 @@ impl<'c, H: Host> Exchange<'c, H> {
             last_offset: run[run.len() - 1].slice.to.cast_signed() - 1,
             delivery_count: i16::try_from(run[0].delivery).unwrap_or(i16::MAX),
         }));
-        let (epochs, rendered_bytes) = (topic.get().epochs(key.index), share::rendered_bytes(&acquired));
-        let batches = move || share::batches(&acquired, &epochs);
-        self.outcome(key).batches = if rendered_bytes <= QUICK_BYTES {
-            queen_coop::spend_bytes(rendered_bytes);
-            batches()
-        } else {
-            rt::offload(batches).await
-        };
+        let (epochs, open_batches) = (topic.get().epochs(key.index), &self.call.kafka.shared().open_batches);
+        for part in share::parts(&acquired) {
+            pacing::next_part().await;
+            let batch = match part {
+                Part::Batch(stored, offsets) => open_batches.cut(key, stored, offsets).await,
+                Part::Messages(slice) => render(slice.clone(), epochs.at(slice.from)).await,
+            };
+            self.outcome(key).batches.push(batch);
+        }
     }
+}
+
+async fn render(Slice { segment, from, to }: Slice, leader_epoch: i32) -> Bytes {
+    let bytes = segment.bytes_between(from, to);
+    let render = move || convert::render_run(&segment, from..to, leader_epoch).into();
+    if bytes > QUICK_BYTES {
+        return rt::offload(render).await;
+    }
+    queen_coop::spend_bytes(bytes);
+    render()
 }
 
 fn partition_of(topic: &Result<Rc<TopicCopy>, ErrorCode>, key: PartitionKey) -> Result<TopicPartition, ErrorCode> {
