@@ -5,6 +5,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use queen_data::{DataConfig, RembusConfig};
 use queen_ephemeral::EngineConfig;
 use queen_listener::kafka::KafkaConfig;
+use queen_fabric::port::MeshOptions;
 use queen_runtime as rt;
 use queen_store::{FileOptions, SpoolConfig, Start, StoreConfig, TierConfig};
 
@@ -109,9 +110,17 @@ pub(super) fn store_config(settings: &Settings, tier: Option<TierConfig>) -> Sto
     }
 }
 
-/// The maximum number of durable requests in flight, besides those that wait for messages. The lanes to the store have
-/// credits for this many.
+/// The maximum number of durable requests in flight, besides those that wait for messages.
 const STORE_REQUESTS_MAX: usize = 65_536;
+
+/// About the memory of a small request, such as an ack, while it waits for the store. Large ones count in the budget itself.
+const SMALL_REQUEST_BYTES: u64 = 2048;
+
+/// Lets as many requests wait for the store as would fit into the budget for requests.
+pub(super) fn store_lane_options(settings: &Settings, shards: usize) -> MeshOptions {
+    let requests = (settings.http.max_buffered_bytes / SMALL_REQUEST_BYTES).min(STORE_REQUESTS_MAX as u64);
+    MeshOptions { credits: saturated(requests / shards as u64).max(MeshOptions::default().credits) }
+}
 
 /// How long a durable request may wait for an answer from the database: less than clients wait.
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -39,7 +39,7 @@ use queen_runtime::{self as rt, ExecutorOptions, ReservedPort};
 use queen_store::{DatabaseConfig, PostgresError, SqliteError, Store, StoreError};
 
 use self::{
-    config::{data_config, engine_config, store_config},
+    config::{data_config, engine_config, store_config, store_lane_options},
     drain::Drain,
     error::ServeError,
     executors::{HostedRoles, Launcher, LeaveNotice, ListenCountdown, MeshRole, StoreRole, join},
@@ -183,7 +183,7 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
         listening: Arc::downgrade(&listening),
     });
     let store_peers = mesh_lanes.pop().filter(|_| mesh_alone.is_none());
-    let mut store_lanes = lanes::<StoreProtocol>(shards + 1, MeshOptions::default());
+    let mut store_lanes = lanes::<StoreProtocol>(shards + 1, store_lane_options(&settings, shards));
     let port = store_lanes.pop().expect("a port for every shard and the store");
     let mut store_role =
         Some(StoreRole { store: store.with_unsent_budget(node.unsent_pool()), port, peers: store_peers });
