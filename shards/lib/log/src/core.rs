@@ -9,7 +9,7 @@
 //! - Reading: `measure_*` `obstacle` `reader_advances` `replay_end` `take_answer_room`
 //! - Appending: `abort_abandoned` `add_routing` `add_timer_routing` `can_plan_writes` `check_ids` `count_new_in_batches` `known_ids`
 //!   `read_log_end` `refuse_batch` `segment_to_append` `wait_for_segment` `yield_to_other_brokers`
-//! - Groups: `evaluate_*` `follow_facades` `note_members` `register_group` `set_availability` `yield_to_kafka`
+//! - Groups: `evaluate_*` `follow_facades` `note_members` `read_page` `register_group` `set_availability` `yield_to_kafka`
 //! - Acks: `cursor_of` `cursor_plan` `decide_acks` `letter_of*` `lock_cursor` `renew_*` `retry_of` `search_acked`
 //! - Shared cursors: `await_cursor_turn` `await_moving` `await_transactions_turn` `is_closed` `is_open` `is_trimmed` `join_*` `ledger`
 //!   `note_claimable` `removed_from`

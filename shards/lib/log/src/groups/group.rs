@@ -51,6 +51,8 @@ pub(crate) struct Group {
     pub(crate) cursors: HashMap<PartitionSlot, Box<Cursor>>,
     pub(crate) spans: CachedSpans,
     pub(crate) ready: VecDeque<PartitionSlot>,
+    /// The digest of a share session's partitions, if it has none of those.
+    pub(crate) none_ready_for: Option<u64>,
     /// Removed partitions whose entries there wait for the [sweep](Self::sweep).
     dropped: Vec<usize>,
     pub(crate) timed: Timed,
@@ -342,6 +344,7 @@ impl Group {
         match list {
             CandidateList::None => {}
             CandidateList::Ready => {
+                self.none_ready_for = None;
                 if !std::mem::replace(&mut self.cursor(key).enqueued, true) {
                     self.ready.push_back(key);
                 }

@@ -22,7 +22,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use self::tags::{Digests, Known};
 use crate::{
     Core, Feature, OpKey, PartitionSlot, QueueSlot, Resolution, StepResult, Wait, groups::PAGE_ROWS, meter::HashMap,
-    rows::Cache,
+    rows::{Cache, Partition},
 };
 
 /// The partition that a ranked queue gets if it has none. Pushes that name no partition go there too.
@@ -122,6 +122,12 @@ impl Topics {
     /// The queues that somebody watches.
     pub(crate) fn watched(&self) -> impl Iterator<Item = QueueSlot> {
         self.views.iter().filter(|(_, view)| !view.watches.is_empty()).map(|(&queue, _)| queue)
+    }
+
+    /// The index of a partition whose topic is read, if Kafka's clients see it.
+    pub(crate) fn index_of(&self, row: &Partition) -> Option<u32> {
+        let Some(ranks) = &self.views.get(&row.queue)?.ranks else { return index_of(&row.name) };
+        ranks.partitions.binary_search_by_key(&row.number, |(number, _)| *number).ok().map(|rank| rank as u32)
     }
 
     pub(crate) fn is_topic(&self, queue: QueueSlot) -> bool {

@@ -249,6 +249,7 @@ impl Consumer {
             terms: ShareTerms { start: Start::All, lock_ms: 1000 * LEASE_S, deliveries_max: DELIVERY_LIMIT },
             settles: settles.into_values().collect(),
             claims: (0..PARTITIONS).filter(|_| claims).map(|turn| partition((first + turn) % PARTITIONS)).collect(),
+            topics: Vec::new(),
             records_max: if claims { records_max as u32 } else { 0 },
             bytes_max: 300,
             wait_ms: scene.wait_ms(),

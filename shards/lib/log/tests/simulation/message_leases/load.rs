@@ -178,6 +178,7 @@ fn the_members_of_a_share_group_share_their_commits_and_all_get_records() {
                 terms: ShareTerms { start: Start::All, lock_ms: 30_000, deliveries_max: 5 },
                 settles,
                 claims: vec![of.clone()],
+                topics: Vec::new(),
                 records_max: 1,
                 bytes_max: 1000,
                 wait_ms: 500,

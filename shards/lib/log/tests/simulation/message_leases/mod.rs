@@ -6,6 +6,7 @@ mod consumers;
 mod load;
 mod model;
 mod rules;
+mod wide;
 mod world;
 
 use queen_log::LogConfig;
