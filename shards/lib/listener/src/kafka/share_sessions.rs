@@ -15,7 +15,7 @@ use std::{
     },
 };
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use crossbeam_skiplist::SkipMap;
 use queen_fabric::budget::{Pool, PoolPermit};
 use queen_kafka::{
@@ -26,7 +26,7 @@ use queen_model::{
     kafka::{
         groups::GroupId,
         request::PartitionKey,
-        share::{ShareRequest, ShareSettle, ShareTerms},
+        share::{Indexes, ShareRequest, ShareSettle, ShareTerms},
     },
     leases::Holder,
 };
@@ -43,6 +43,10 @@ use super::{
 
 /// The maximum number of partitions that one call of storage claims or releases in, because it holds them in memory.
 pub(super) const CALL_PARTITIONS_MAX: usize = 4096;
+
+/// A session is wide if it has more partitions than this, and so many for each of its topics.
+const NARROW_PARTITIONS_MAX: usize = 16;
+const WIDE_TOPIC_PARTITIONS_MIN: usize = 4;
 
 /// The memory for all sessions, and what one takes besides its partitions.
 const MEMORY_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -103,6 +107,17 @@ pub(super) struct Member {
 struct State {
     session: ShareSession,
     memory: Arc<[PoolPermit; 2]>,
+    /// It begins anew when the partitions change.
+    sweep: Arc<Sweep>,
+}
+
+/// A wide session names its partitions to storage until its fetches have found all of them empty, which gives the group its
+/// cursors. From then on it only names its topics.
+#[derive(Default)]
+struct Sweep {
+    empty_partitions: AtomicUsize,
+    topics: ArcSwapOption<Vec<(PartitionKey, Indexes)>>,
+    topic_turn: AtomicUsize,
 }
 
 impl Member {
@@ -135,12 +150,15 @@ impl Member {
         let before = self.state.load_full();
         let parts = if named == 0 { 0 } else { named + before.session.partitions().len() };
         let session = pacing::sliced(parts, || step(&before.session)).await?;
-        let bytes = (SESSION_BYTES + size_of_val(session.partitions())) as u64;
+        // A wide one has its partitions twice.
+        let bytes = (SESSION_BYTES + 2 * size_of_val(session.partitions())) as u64;
+        let is_same = std::ptr::eq(session.partitions(), before.session.partitions());
+        let sweep = if is_same { Arc::clone(&before.sweep) } else { Arc::default() };
         let fits = bytes <= before.memory[0].units();
         let memory = if fits { Some(Arc::clone(&before.memory)) } else { self.take_memory(kafka, bytes) };
         let memory = memory.ok_or_else(|| refusal(kafka, "The broker has no memory left for share sessions"))?;
         // Another connection may have sent the same epoch.
-        let is_first = Arc::ptr_eq(&self.state.compare_and_swap(&before, Arc::new(State { session, memory })), &before);
+        let is_first = Arc::ptr_eq(&self.state.compare_and_swap(&before, Arc::new(State { session, memory, sweep })), &before);
         if is_first { Ok(()) } else { Err(ErrorCode::INVALID_SHARE_SESSION_EPOCH.into()) }
     }
 
@@ -158,6 +176,31 @@ impl Member {
         (keys, session.partitions().len() <= CALL_PARTITIONS_MAX)
     }
 
+    /// Notes that a fetch has found no records in this many partitions.
+    pub(super) async fn note_empty(&self, count: usize) {
+        let state = self.state.load_full();
+        let (partitions, before) = (state.session.partitions(), state.sweep.empty_partitions.fetch_add(count, Relaxed));
+        if partitions.len() <= NARROW_PARTITIONS_MAX || !(before + 1..=before + count).contains(&partitions.len()) {
+            return;
+        }
+        let mut topics = Vec::new();
+        for keys in partitions.chunk_by(|one, next| one.topic == next.topic) {
+            topics.push((keys[0], Indexes::new(pacing::collect(keys.iter().map(|key| key.index)).await)));
+        }
+        if topics.len() <= CALL_PARTITIONS_MAX.min(partitions.len() / WIDE_TOPIC_PARTITIONS_MIN) {
+            state.sweep.topics.store(Some(Arc::new(topics)));
+        }
+    }
+
+    /// The topics that its next fetch claims in, each with its first partition. Only a session that is swept has any.
+    pub(super) fn next_topics(&self) -> Vec<(PartitionKey, Indexes)> {
+        let sweep = &self.state.load().sweep;
+        let Some(mut topics) = sweep.topics.load().as_deref().cloned() else { return Vec::new() };
+        let turn = sweep.topic_turn.fetch_add(1, Relaxed) % topics.len();
+        topics.rotate_left(turn);
+        topics
+    }
+
     /// Has its next fetch begin behind this partition.
     pub(super) fn rotate_past(&self, served: PartitionKey) {
         self.turn.store(self.state.load().session.turn_after(served), Relaxed);
@@ -173,6 +216,7 @@ impl Member {
             terms: ShareTerms { start: start.at(unix_ms()), lock_ms, deliveries_max: delivery_limit },
             settles,
             claims: Vec::new(),
+            topics: Vec::new(),
             records_max: 0,
             bytes_max: 0,
             wait_ms: 0,

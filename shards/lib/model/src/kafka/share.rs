@@ -5,8 +5,9 @@ use std::{iter, ops::Range, sync::Arc};
 use bytes::Bytes;
 use queen_ids::TenantId;
 use ring::digest::{Context, SHA256};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::request::{PartitionError, PartitionKey, TopicPartition};
+use super::{convert, epochs::LeaderEpochs, request::{PartitionError, PartitionKey, TopicPartition}};
 use crate::{
     id::{LeaseId, Uuid},
     request::{Slice, Start},
@@ -39,12 +40,51 @@ pub struct ShareRequest {
     pub settles: Vec<ShareSettle>,
     /// The partitions to claim records in, in the order of their turns. They need not have rows.
     pub claims: Vec<TopicPartition>,
+    /// In place of those: topics, in the order of their turns, of which the log only looks at partitions that have records.
+    pub topics: Vec<TopicClaim>,
     /// Maximum number of records of all partitions together.
     pub records_max: u32,
     /// Their maximum size in bytes. The very first batch is claimed whatever its size.
     pub bytes_max: usize,
     /// How long to wait for a first record. A request with `settles` does not wait.
     pub wait_ms: u64,
+}
+
+/// Many partitions of one topic to claim records in.
+#[derive(Clone, Debug)]
+pub struct TopicClaim {
+    /// One of them.
+    pub first: TopicPartition,
+    /// All of them.
+    pub indexes: Indexes,
+}
+
+/// The indexes of some partitions. To clone or compare them costs the same however many they are.
+#[derive(Clone, Debug)]
+pub struct Indexes {
+    sorted: Arc<[u32]>,
+    digest: u64,
+}
+
+impl Indexes {
+    /// Takes indexes that ascend.
+    #[must_use]
+    pub fn new(sorted: Vec<u32>) -> Self {
+        let digest = sorted.iter().fold(0, |digest, index| xxh3_64_with_seed(&index.to_le_bytes(), digest));
+        Self { sorted: sorted.into(), digest }
+    }
+
+    /// Whether this is one of them.
+    #[must_use]
+    pub fn has(&self, index: u32) -> bool {
+        self.sorted.binary_search(&index).is_ok()
+    }
+
+    /// A hash of them.
+    #[must_use]
+    pub fn digest(&self) -> u64 {
+        self.digest
+    }
 }
 
 /// What replaces a queue's lease time and limits for a share group.
@@ -111,30 +151,45 @@ pub struct Acquired {
     pub delivery: u32,
 }
 
+impl Acquired {
+    /// Their size, if they are not stored as batches.
+    #[must_use]
+    pub fn stored_bytes(&self) -> usize {
+        self.slice.segment.bytes_between(self.slice.from, self.slice.to)
+    }
+
+    /// Makes a batch of such records.
+    #[must_use]
+    pub fn render(&self, epochs: &LeaderEpochs) -> Bytes {
+        let Slice { segment, from, to } = &self.slice;
+        convert::render_run(segment, *from..*to, epochs.at(*from)).into()
+    }
+}
+
 /// A piece of the response for a partition.
 #[derive(Debug)]
 pub enum Part<'a> {
-    /// Messages that have to be [rendered](super::convert::render_run) as a batch.
-    Messages(&'a Slice),
+    /// Messages that have to be [rendered](Acquired::render) as a batch.
+    Messages(&'a Acquired),
     /// A stored batch, which shares the cache's memory, and the offsets that were acquired of it.
     Batch(Bytes, Vec<Range<u64>>),
 }
 
 /// The pieces that contain these records of one partition.
 pub fn parts(acquired: &[Acquired]) -> impl Iterator<Item = Part<'_>> {
-    let (mut slices, mut done_until) = (acquired.iter().map(|run| &run.slice).peekable(), 0);
+    let (mut runs, mut done_until) = (acquired.iter().peekable(), 0);
     iter::from_fn(move || {
         loop {
-            let Slice { segment, from, to } = *slices.peek()?;
+            let Slice { segment, from, to } = &runs.peek().copied()?.slice;
             if segment.format() == Format::Records {
-                return slices.next().map(Part::Messages);
+                return runs.next().map(Part::Messages);
             }
             let start = done_until.max(*from);
             let Some((bytes, next)) = segment.fitting(start, 0, true).filter(|_| start < *to) else {
-                slices.next();
+                runs.next();
                 continue;
             };
-            let within = slices.clone().take_while(|slice| slice.from < next);
+            let within = runs.clone().map(|run| &run.slice).take_while(|slice| slice.from < next);
             let offsets = within.map(|slice| slice.from.max(start)..slice.to.min(next)).collect();
             done_until = next;
             return segment.share(bytes).next().map(|batch| Part::Batch(batch, offsets));

@@ -57,13 +57,24 @@ pub(super) struct Search {
     spans_bytes: usize,
 }
 
+impl Search {
+    pub(super) fn without_records(groups: Vec<GroupSlot>, moving: Option<CursorKey>, is_withheld: bool) -> Self {
+        Self { groups, cursors: moving.into_iter().collect(), is_withheld, ..Self::default() }
+    }
+
+    pub(super) fn has_found_any(&self) -> bool {
+        !(self.picks.is_empty() && self.errors.is_empty())
+    }
+}
+
 impl Shares {
     pub(super) fn plan_claims(&mut self, core: &mut Core, key: OpKey, op: &mut ShareOp) -> Search {
         if core.waitlists.are_pops_paused() {
             return Search { is_withheld: true, ..Search::default() };
         }
         let waits_before = core.ops[key].waits();
-        let mut search = op.search_partitions(core, key);
+        let mut search =
+            if op.request.topics.is_empty() { op.search_partitions(core, key) } else { op.search_topics(core, key) };
         core.ops[key].rounds += u32::from(search.loads > 0);
         if core.ops[key].waits() > waits_before
             || search.picks.iter().any(|&(_, (group, partition), _)| core.await_cursor_turn(key, group, partition))
@@ -85,6 +96,7 @@ impl Shares {
                 .picks
                 .drain(..)
                 .for_each(|(turn, cursor, picked)| self.join_claim(core, key, op, turn, cursor, picked));
+            op.is_writing = true;
             op.hand_on_waiting(core, key);
         } else {
             search.is_withheld = true;
@@ -122,7 +134,7 @@ impl Shares {
 }
 
 impl ShareOp {
-    fn search_partitions(&self, core: &mut Core, key: OpKey) -> Search {
+    pub(super) fn search_partitions(&self, core: &mut Core, key: OpKey) -> Search {
         let (request, mut search, mut turns) = (&self.request, Search::default(), 0..);
         let mut budget = Budget { records: request.records_max.into(), bytes: request.bytes_max, has_first: false };
         for of_topic in request.claims.chunk_by(|one, next| one.key.topic == next.key.topic) {
@@ -152,7 +164,7 @@ impl ShareOp {
     }
 
     /// Finds the member's group in a topic, and registers it if it is new there.
-    fn registered_group(&self, core: &mut Core, key: OpKey, of: &TopicPartition) -> Resolution<GroupSlot> {
+    pub(super) fn registered_group(&self, core: &mut Core, key: OpKey, of: &TopicPartition) -> Resolution<GroupSlot> {
         let queue = match core.resolve_topic(key, self.request.tenant, of) {
             Resolution::Found(queue) => queue,
             Resolution::Pending => return Resolution::Pending,

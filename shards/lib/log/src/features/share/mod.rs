@@ -7,6 +7,7 @@ mod claim;
 mod pick;
 mod settle;
 mod wait;
+mod wide;
 
 use std::{mem, sync::Arc};
 
@@ -48,6 +49,9 @@ pub(crate) struct ShareOp {
     /// The store's time when it came. A group that it registers starts here.
     arrived_us: Option<i64>,
     waiting: Waiting,
+    /// Whether a claim of its last step has joined a write.
+    is_writing: bool,
+    has_read_page: bool,
 }
 
 /// What the operations that have joined a shared write get if it is stored, by their tickets.
@@ -68,12 +72,19 @@ impl ShareOp {
     pub(crate) fn new(request: ShareRequest, mono_us: u64) -> Self {
         let wait_us = if request.settles.is_empty() { request.wait_ms * 1000 } else { 0 };
         let settles = vec![SettleState::From(0); request.settles.len()];
-        Self { request, settles, claimed: Vec::new(), arrived_us: None, waiting: Waiting::until(mono_us + wait_us) }
+        let waiting = Waiting::until(mono_us + wait_us);
+        Self { request, settles, claimed: Vec::new(), arrived_us: None, waiting, is_writing: false, has_read_page: false }
     }
 
     /// How many partitions it names.
     pub(crate) fn width(&self) -> usize {
-        self.request.claims.len().max(self.settles.len())
+        self.request.claims.len().max(self.settles.len()).max(self.candidates_max())
+    }
+
+    /// Has it claim no more. Returns whether it may end at once. Otherwise its member has to learn what is being stored.
+    pub(crate) fn cancel(&mut self) -> bool {
+        self.request.records_max = 0;
+        !self.is_writing && !self.has_settles()
     }
 
     pub(crate) fn has_settles(&self) -> bool {
@@ -114,6 +125,7 @@ fn lease_of(request: &ShareRequest, now_us: i64) -> Lease {
 impl Shares {
     pub(crate) fn step(&mut self, core: &mut Core, key: OpKey, op: &mut ShareOp) -> StepResult {
         op.arrived_us.get_or_insert(core.now_us());
+        op.is_writing = false;
         let has_planned_all = self.plan_settles(core, key, op);
         let claims = has_planned_all && op.claimed.is_empty() && op.request.records_max > 0;
         let search = claims.then(|| self.plan_claims(core, key, op));

@@ -1,4 +1,5 @@
-//! Parks a member's claim that has found nothing, in the line of each of its cursors.
+//! Parks a member's claim that has found nothing, in the line of each of its cursors, or of its groups if it is
+//! [wide](super::wide).
 //!
 //! A cursor that gets records, whether new, released or expired, wakes the first in its line. That one wakes the next if it
 //! leaves any.
@@ -6,10 +7,13 @@
 use std::mem;
 
 use super::{ShareOp, claim::Search};
-use crate::{CursorKey, OpKey, StepResult, features::Core, meter::tick, ops::Awaited};
+use crate::{CursorKey, GroupSlot, OpKey, StepResult, features::Core, meter::tick, ops::Awaited};
 
 /// How often a claim looks again if nothing will wake it.
 const POLL_US: u64 = 100_000;
+
+/// How often a wide one does. A partition may have woken a member that does not have it.
+const WIDE_POLL_US: u64 = 500_000;
 
 /// For how long a claim waits, and where it is listed.
 #[derive(Debug, Default)]
@@ -21,6 +25,7 @@ pub(super) struct Waiting {
     wakeup_us: u64,
     cursors: Vec<CursorKey>,
     topics: Vec<Awaited>,
+    groups: Vec<GroupSlot>,
 }
 
 impl Waiting {
@@ -53,6 +58,10 @@ impl ShareOp {
         waiting.wakeup_us = waiting.until_us;
         if is_withheld || !core.room.may_await(cursors.len()) {
             waiting.wakeup_us = waiting.until_us.min(core.mono_us + POLL_US);
+        } else if !self.request.topics.is_empty() {
+            waiting.wakeup_us = waiting.until_us.min(core.mono_us + WIDE_POLL_US);
+            groups.iter().for_each(|&group| core.groups[group].parked.push_back(key));
+            waiting.groups = groups;
         } else {
             (waiting.cursors, waiting.topics) = (cursors, queues.into_iter().map(Awaited::NewPartition).collect());
         }
@@ -73,7 +82,11 @@ impl ShareOp {
 
     /// Takes a claim out of its lines. Where records are left, which may have been meant for it, the next one is woken.
     pub(crate) fn hand_on_waiting(&mut self, core: &mut Core, key: OpKey) {
-        for (group, partition) in unlist(core, key, &mut self.waiting) {
+        let (cursors, groups) = unlist(core, key, &mut self.waiting);
+        for group in groups {
+            core.groups.get_mut(group).into_iter().for_each(|group| group.wake_next(&mut core.ops));
+        }
+        for (group, partition) in cursors {
             if core.groups.get(group).is_some_and(|group| group.is_ready(partition)) {
                 core.groups[group].wake_parked(partition, &mut core.ops);
             }
@@ -81,7 +94,7 @@ impl ShareOp {
     }
 }
 
-fn unlist(core: &mut Core, key: OpKey, waiting: &mut Waiting) -> Vec<CursorKey> {
+fn unlist(core: &mut Core, key: OpKey, waiting: &mut Waiting) -> (Vec<CursorKey>, Vec<GroupSlot>) {
     core.deadlines.clear_wakeup(waiting.wakeup_us, key);
     core.waitlists.remove_fetch(key, &mem::take(&mut waiting.topics));
     for (group, partition) in &waiting.cursors {
@@ -94,5 +107,9 @@ fn unlist(core: &mut Core, key: OpKey, waiting: &mut Waiting) -> Vec<CursorKey> 
             lines.remove(partition);
         }
     }
-    mem::take(&mut waiting.cursors)
+    for &group in &waiting.groups {
+        let Some(line) = core.groups.get_mut(group).map(|group| &mut group.parked) else { continue };
+        line.remove(line.iter().position(|listed| *listed == key).unwrap_or(usize::MAX));
+    }
+    (mem::take(&mut waiting.cursors), mem::take(&mut waiting.groups))
 }

@@ -15,11 +15,11 @@ use queen_kafka::{
 use queen_model::{
     id::{QueueId, Uuid},
     kafka::{
-        convert::{self, QUICK_BYTES},
+        convert::QUICK_BYTES,
+        epochs::LeaderEpochs,
         request::{PartitionError, PartitionKey, TopicPartition},
-        share::{self, Acquired, Part, SettleError, ShareAnswer, ShareRequest, ShareSettle},
+        share::{self, Acquired, Part, SettleError, ShareAnswer, ShareRequest, ShareSettle, TopicClaim},
     },
-    request::Slice,
 };
 use queen_runtime as rt;
 use queen_wire::kafka::{
@@ -75,8 +75,9 @@ pub(super) struct Exchange<'c, H: Host> {
     /// By their topic ids, which sessions and outcomes use too. Storage knows them by the ids of their queues.
     topics: BTreeMap<Uuid, Result<Rc<TopicCopy>, ErrorCode>>,
     topic_ids: BTreeMap<QueueId, Uuid>,
-    /// Where it has yet to claim.
+    /// Where it has yet to claim. One of these is empty.
     claims: Vec<TopicPartition>,
+    topic_claims: Vec<TopicClaim>,
     outcomes: Outcomes,
     /// What its records hold of the budget for unsent responses, until they are encoded.
     charge: Option<Charge>,
@@ -84,12 +85,25 @@ pub(super) struct Exchange<'c, H: Host> {
 
 impl<'c, H: Host> Exchange<'c, H> {
     pub(super) async fn new(call: Call<'c, H>, member: &'c Member, wanted: Wanted) -> Self {
-        let (topics, topic_ids, claims, outcomes, charge) = Default::default();
-        let mut exchange = Self { call, member, wanted, topics, topic_ids, claims, outcomes, charge };
-        if wanted.records > 0 {
+        let (topics, topic_ids, claims, topic_claims, outcomes, charge) = Default::default();
+        let mut exchange = Self { call, member, wanted, topics, topic_ids, claims, topic_claims, outcomes, charge };
+        if wanted.records > 0 && !exchange.choose_topics().await {
             exchange.choose_claims().await;
         }
         exchange
+    }
+
+    /// Returns `false` if it has to name partitions, which it also does to report their errors.
+    async fn choose_topics(&mut self) -> bool {
+        for (key, indexes) in self.member.next_topics() {
+            pacing::next_part().await;
+            let Ok(first) = partition_of(&self.topic(key.topic, None).await, key) else {
+                self.topic_claims.clear();
+                break;
+            };
+            self.topic_claims.push(TopicClaim { first, indexes });
+        }
+        !self.topic_claims.is_empty()
     }
 
     async fn choose_claims(&mut self) {
@@ -191,7 +205,7 @@ impl<'c, H: Host> Exchange<'c, H> {
     /// Claims, unless the acks have brought records. A stop ends the wait, but what is claimed by then is still sent.
     pub(super) async fn wait_for_records(&mut self) {
         let client = self.call.client;
-        if !self.claims.is_empty() {
+        if !self.claims.is_empty() || !self.topic_claims.is_empty() {
             let claimed = self.share(self.request(Vec::new(), self.wanted.wait_ms));
             let wait = if self.wanted.wait_ms > 0 { Wait::Wished } else { client.wait.get() };
             let answer = client.waiting(wait, claimed).await;
@@ -200,7 +214,9 @@ impl<'c, H: Host> Exchange<'c, H> {
             }
         }
         let outcomes = || self.outcomes.values();
-        if outcomes().any(|it| it.fetch_error != ErrorCode::NONE) && outcomes().all(|it| it.acquired.is_empty()) {
+        if outcomes().all(|it| it.fetch_error == ErrorCode::NONE) {
+            self.member.note_empty(self.claims.len()).await;
+        } else if outcomes().all(|it| it.acquired.is_empty()) {
             // Clients fetch again at once.
             client.pause(BUDGET_PAUSE).await;
         }
@@ -212,12 +228,14 @@ impl<'c, H: Host> Exchange<'c, H> {
 
     fn request(&self, settles: Vec<ShareSettle>, wait_ms: u64) -> ShareRequest {
         let Wanted { records: records_max, bytes: bytes_max, .. } = self.wanted;
-        ShareRequest { claims: self.claims.clone(), records_max, bytes_max, wait_ms, ..self.member.request(settles) }
+        let (claims, topics) = (self.claims.clone(), self.topic_claims.clone());
+        ShareRequest { claims, topics, records_max, bytes_max, wait_ms, ..self.member.request(settles) }
     }
 
     async fn take_claimed(&mut self, answer: Result<ShareAnswer, Refusal>) {
         let Ok(ShareAnswer { claimed, bytes, .. }) = answer else {
-            for partition in std::mem::take(&mut self.claims) {
+            let of_topics = std::mem::take(&mut self.topic_claims).into_iter().map(|topic| topic.first);
+            for partition in of_topics.chain(std::mem::take(&mut self.claims)) {
                 pacing::next_part().await;
                 self.outcome(self.key_for_client(partition.key)).fetch_error = STORAGE_FAILED;
             }
@@ -225,6 +243,7 @@ impl<'c, H: Host> Exchange<'c, H> {
         };
         if !claimed.is_empty() {
             self.claims.clear();
+            self.topic_claims.clear();
         }
         self.charge = (bytes > UNCHARGED_BYTES).then(|| self.call.kafka.host.unsent().charge_anyway(bytes));
         let mut revoked = Vec::new();
@@ -260,21 +279,19 @@ impl<'c, H: Host> Exchange<'c, H> {
             pacing::next_part().await;
             let batch = match part {
                 Part::Batch(stored, offsets) => open_batches.cut(key, stored, offsets).await,
-                Part::Messages(slice) => render(slice.clone(), epochs.at(slice.from)).await,
+                Part::Messages(messages) => render(messages.clone(), epochs.clone()).await,
             };
             self.outcome(key).batches.push(batch);
         }
     }
 }
 
-async fn render(Slice { segment, from, to }: Slice, leader_epoch: i32) -> Bytes {
-    let bytes = segment.bytes_between(from, to);
-    let render = move || convert::render_run(&segment, from..to, leader_epoch).into();
-    if bytes > QUICK_BYTES {
-        return rt::offload(render).await;
+async fn render(messages: Acquired, epochs: LeaderEpochs) -> Bytes {
+    if messages.stored_bytes() > QUICK_BYTES {
+        return rt::offload(move || messages.render(&epochs)).await;
     }
-    queen_coop::spend_bytes(bytes);
-    render()
+    queen_coop::spend_bytes(messages.stored_bytes());
+    messages.render(&epochs)
 }
 
 fn partition_of(topic: &Result<Rc<TopicCopy>, ErrorCode>, key: PartitionKey) -> Result<TopicPartition, ErrorCode> {
