@@ -4,8 +4,8 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use queen_data::{DataConfig, RembusConfig};
 use queen_ephemeral::EngineConfig;
-use queen_listener::kafka::KafkaConfig;
 use queen_fabric::port::MeshOptions;
+use queen_listener::kafka::KafkaConfig;
 use queen_runtime as rt;
 use queen_store::{FileOptions, SpoolConfig, Start, StoreConfig, TierConfig};
 

@@ -14,6 +14,7 @@ public class ShareMember {
         var config = Client.config();
         config.put("group.id", words[1]);
         config.put("share.acknowledgement.mode", "explicit");
+        config.put("max.poll.records", System.getenv().getOrDefault("KAFKA_POLL_RECORDS", "500"));
         try (var consumer = new KafkaShareConsumer<>(config, new StringDeserializer(), new StringDeserializer())) {
             consumer.subscribe(List.of(words[0]));
             var inputEnded = CompletableFuture.runAsync(Member::readInput);

@@ -20,6 +20,7 @@ def work(client: ShareConsumer) -> None:
 
 def main(topic: str, group: str) -> None:
     config = {"bootstrap.servers": os.environ["KAFKA_BOOTSTRAP"], "group.id": group}
+    config["max.poll.records"] = os.getenv("KAFKA_POLL_RECORDS", "500")
     with ShareConsumer(config | {"share.acknowledgement.mode": "explicit"}) as client:
         client.subscribe([topic])
         while not select.select([sys.stdin], [], [], 0)[0]:

@@ -46,7 +46,7 @@ def produce_until(stopping, nodes, group, written):
 def test_clients_lose_nothing_across_a_rolling_restart(request, start_member, record_property, brokers, name):
     started = request.getfixturevalue(brokers)
     nodes = list(started.values()) if brokers == "cluster" else [started]
-    group, written, stopping = ShareGroup(nodes[0], {LOCK_MS: "30000"}, width=6), [], threading.Event()
+    group, written, stopping = ShareGroup(nodes[0], {LOCK_MS: "5000"}, width=6), [], threading.Event()
     members = [start_member(name, *nodes, topic=group.topic, group=group.name, protocol="share") for _ in range(2)]
 
     def read():

@@ -1,6 +1,7 @@
 """What wakes a share fetch, what limits it, and how long its session lasts."""
 
 import concurrent.futures
+import time
 
 import pytest
 from conftest import eventually
@@ -67,6 +68,25 @@ def test_a_session_of_more_partitions_than_one_fetch_covers_reaches_them_all(nod
     assert worker.take(1, partition=8999) == {0: 1}
 
 
+@on_queen
+def test_a_wide_session_that_has_found_nothing_waits_for_all_its_partitions_at_once(share_server):
+    group = ShareGroup(share_server)
+    ok(group.wire.grow(5000, group.topic))
+    worker, other = Worker(group), Worker(group).open()
+    for _ in range(2):
+        ok(worker.fetch(topics=worker.topics(dict.fromkeys(range(1, 5000), ()))))
+    began_s = time.monotonic()
+    ok(worker.fetch(topics=[], max_wait_ms=300))
+    assert time.monotonic() - began_s >= 0.29
+    group.append(1, 0)
+    [answer] = woken(share_server, [worker], lambda: group.append(1, 4999), topics=[])
+    assert (list(parts(answer)), acquired(answer, 4999)) == ([4999], {0: 1})
+    ok(worker.fetch((0, 0, RELEASE), partition=4999, max_records=0))
+    assert (acquired(worker.fetch(topics=[]), 4999), other.take(1)) == ({0: 2}, {0: 1})
+    ok(group.wire.delete(group.topic))
+    eventually("an error", lambda: any(one.error_code for one in parts(worker.fetch(topics=[])).values()))
+
+
 def test_max_bytes_holds_after_the_first_batch(node):
     group = ShareGroup(node).append(2).append(2)
     node.push("a", "b", queue=group.topic)
@@ -94,7 +114,7 @@ def test_a_connection_has_at_most_100_sessions(node):
     ok(Worker(group, group.wire).fetch())
 
 
-def test_a_stop_answers_the_acks_of_a_waiting_fetch_and_releases_the_rest(start_node, store):
+def test_a_stop_answers_the_acks_of_a_waiting_fetch_and_leaves_the_rest_locked(start_node, store):
     node = start_node(**store)
     group = ShareGroup(node).append(2)
     worker = Worker(group)
@@ -102,7 +122,8 @@ def test_a_stop_answers_the_acks_of_a_waiting_fetch_and_releases_the_rest(start_
     [answer] = woken(node, [worker], node.stop, topics=worker.topics({0: [(0, 0, ACCEPT)]}))
     assert parts(answer)[0].ack_code == 0
     node.restart()
-    assert Worker(group).take(1) == {1: 2}
+    worker.wire = node.connect()
+    assert (acquired(Worker(group).fetch()), worker.open().ack((1, 1, ACCEPT))) == ({}, 0)
 
 
 def test_during_maintenance_acks_count_and_nothing_is_acquired(node):

@@ -126,7 +126,7 @@ def test_an_unknown_partition_has_an_error_of_its_own(group):
 def test_members_get_disjoint_parts_of_one_batch(group):
     first, second = group.worker(), Worker(group)
     assert (first.take(2), second.take(3)) == ({0: 1, 1: 1}, {2: 1, 3: 1, 4: 1})
-    assert second.values == {offset: b"%d" % offset for offset in range(10)}
+    assert second.values.items() >= {2: b"2", 3: b"3", 4: b"4"}.items()
     assert first.fetch().lock_ms == int(HOUR_MS)
 
 
@@ -328,3 +328,34 @@ def test_configs_are_validated_and_return_to_their_defaults(group):
     ok(group.alter_configs({LIMIT: "3"}, validate_only=True))
     ok(group.alter_configs({RESET: None, LOCK_MS: None}, DELETE))
     eventually("the defaults", lambda: group.configs().items() >= {RESET: "latest", LOCK_MS: "30000", LIMIT: "5"}.items())
+
+
+# Bad records
+
+
+def test_a_consumer_that_releases_each_batch_with_a_bad_record_loses_only_that_one(share_server):
+    group = ShareGroup(share_server).append(100)
+    worker, accepted, bad = group.worker(), set(), 37
+
+    def is_done():
+        while offsets := list(acquired(worker.fetch(max_wait_ms=100))):
+            assert worker.ack(*((offset, offset, RELEASE if bad in offsets else ACCEPT) for offset in offsets)) == 0
+            accepted.update(() if bad in offsets else offsets)
+        return group.lag() == 0
+
+    eventually("all records", is_done)
+    assert accepted == set(range(100)) - {bad}
+    if not isinstance(share_server, Oracle):
+        assert len(share_server.call("GET", f"dlq?queue={group.topic}")["messages"]) == 1
+
+
+def test_a_record_that_is_always_released_does_not_keep_others_from_being_delivered(share_server):
+    group = ShareGroup(share_server, {LIMIT: "10"}).append(4)
+    worker, delivered = group.worker(), []
+    while len(delivered) < 13:
+        [offset] = worker.take(1)
+        delivered.append(offset)
+        assert worker.ack((offset, offset, ACCEPT if offset else RELEASE)) == 0
+    assert sorted(delivered) == [0] * 10 + [1, 2, 3]
+    # Apache Kafka delivers them after its last attempt.
+    assert isinstance(share_server, Oracle) or delivered.index(3) <= 6

@@ -158,7 +158,8 @@ impl Member {
         let memory = if fits { Some(Arc::clone(&before.memory)) } else { self.take_memory(kafka, bytes) };
         let memory = memory.ok_or_else(|| refusal(kafka, "The broker has no memory left for share sessions"))?;
         // Another connection may have sent the same epoch.
-        let is_first = Arc::ptr_eq(&self.state.compare_and_swap(&before, Arc::new(State { session, memory, sweep })), &before);
+        let is_first =
+            Arc::ptr_eq(&self.state.compare_and_swap(&before, Arc::new(State { session, memory, sweep })), &before);
         if is_first { Ok(()) } else { Err(ErrorCode::INVALID_SHARE_SESSION_EPOCH.into()) }
     }
 

@@ -21,7 +21,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::tags::{Digests, Known};
 use crate::{
-    Core, Feature, OpKey, PartitionSlot, QueueSlot, Resolution, StepResult, Wait, groups::PAGE_ROWS, meter::HashMap,
+    Core, Feature, OpKey, PartitionSlot, QueueSlot, Resolution, StepResult, Wait,
+    groups::PAGE_ROWS,
+    meter::HashMap,
     rows::{Cache, Partition},
 };
 

@@ -7,7 +7,11 @@ use queen_ids::TenantId;
 use ring::digest::{Context, SHA256};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{convert, epochs::LeaderEpochs, request::{PartitionError, PartitionKey, TopicPartition}};
+use super::{
+    convert,
+    epochs::LeaderEpochs,
+    request::{PartitionError, PartitionKey, TopicPartition},
+};
 use crate::{
     id::{LeaseId, Uuid},
     request::{Slice, Start},

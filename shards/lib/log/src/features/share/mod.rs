@@ -73,7 +73,15 @@ impl ShareOp {
         let wait_us = if request.settles.is_empty() { request.wait_ms * 1000 } else { 0 };
         let settles = vec![SettleState::From(0); request.settles.len()];
         let waiting = Waiting::until(mono_us + wait_us);
-        Self { request, settles, claimed: Vec::new(), arrived_us: None, waiting, is_writing: false, has_read_page: false }
+        Self {
+            request,
+            settles,
+            claimed: Vec::new(),
+            arrived_us: None,
+            waiting,
+            is_writing: false,
+            has_read_page: false,
+        }
     }
 
     /// How many partitions it names.

@@ -19,7 +19,11 @@ const ENTRIES_MAX: usize = 1024;
 
 impl ShareOp {
     pub(super) fn candidates_max(&self) -> usize {
-        if self.request.topics.is_empty() { 0 } else { self.request.records_max.clamp(CANDIDATES_MIN, WAITS_MAX) as usize }
+        if self.request.topics.is_empty() {
+            0
+        } else {
+            self.request.records_max.clamp(CANDIDATES_MIN, WAITS_MAX) as usize
+        }
     }
 
     /// Searches candidates until it has found something, or has to wait. It keeps them as its claims while it waits.
@@ -81,13 +85,16 @@ impl ShareOp {
                 break;
             }
             let first = next_ready(core, group, topic);
-            let (ready, open) = (&core.groups[group].ready, if joins { core.commits.shared_of(group) } else { Vec::new() });
+            let (ready, open) =
+                (&core.groups[group].ready, if joins { core.commits.shared_of(group) } else { Vec::new() });
             let others = ready.iter().take(first.map_or(0, |_| ENTRIES_MAX.min(ready.len() - 1))).copied();
             let slots = first.into_iter().chain(others.filter(|&at| core.groups[group].is_ready(at))).chain(open);
-            claims.extend(slots.filter_map(|at| own_index(core, topic, at)).take(room).map(|index| TopicPartition {
-                key: PartitionKey { index, ..topic.first.key },
-                ..topic.first.clone()
-            }));
+            claims.extend(
+                slots.filter_map(|at| own_index(core, topic, at)).take(room).map(|index| TopicPartition {
+                    key: PartitionKey { index, ..topic.first.key },
+                    ..topic.first.clone()
+                }),
+            );
         }
         claims
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use queen_log::OpKey;
 use queen_model::{
     id::{LeaseId, Uuid},
-    kafka::share::{SettleError, ShareAck, ShareAnswer, ShareRequest, ShareSettle, ShareTerms},
+    kafka::share::{Indexes, SettleError, ShareAck, ShareAnswer, ShareRequest, ShareSettle, ShareTerms, TopicClaim},
     request::{
         Ack, AckRefusal, AckStatus, Answer, ExtendRequest, Extended, Leasing, PopRequest, Popped, Request, Scope, Start,
     },
@@ -242,14 +242,22 @@ impl Consumer {
         if leaves {
             *self = Self::new(MEMBERS, scene);
         }
+        let is_wide = first == 0;
+        let topic = TopicClaim {
+            first: partition(0),
+            indexes: Indexes::new((0..PARTITIONS).map(|at| partition(at).key.index).collect()),
+        };
         Request::Share(Box::new(ShareRequest {
             tenant: TENANT,
             group: MEMBERS.into(),
             lease,
             terms: ShareTerms { start: Start::All, lock_ms: 1000 * LEASE_S, deliveries_max: DELIVERY_LIMIT },
             settles: settles.into_values().collect(),
-            claims: (0..PARTITIONS).filter(|_| claims).map(|turn| partition((first + turn) % PARTITIONS)).collect(),
-            topics: Vec::new(),
+            claims: (0..PARTITIONS)
+                .filter(|_| claims && !is_wide)
+                .map(|turn| partition((first + turn) % PARTITIONS))
+                .collect(),
+            topics: Vec::from_iter((claims && is_wide).then_some(topic)),
             records_max: if claims { records_max as u32 } else { 0 },
             bytes_max: 300,
             wait_ms: scene.wait_ms(),

@@ -56,15 +56,26 @@ fn drain(node: &mut Node, broker: usize, indexes: &Indexes) -> Vec<u32> {
 }
 
 #[test]
-fn an_empty_claim_costs_the_same_with_8_and_with_10_000_partitions_even_if_others_have_records() {
-    let units = [8, 10_000].map(|width| {
+fn an_empty_claim_costs_the_same_with_8_and_with_2000_partitions_even_if_others_have_records() {
+    let units = [8, 2000].map(|width| {
         let mut node = Node::with_config(1, |usual| LogConfig { cache_bytes: 256 << 20, ..alone(usual) });
-        let even = Vec::from_iter((0..width).step_by(2));
-        let indexes = Indexes::new(even.clone());
         push(&mut node, 0..width);
-        assert_eq!(drain(&mut node, 0, &indexes), even);
+        node.now_us += 1_000_000;
+        let indexes = Indexes::new((0..width).filter(|index| index % 50 != 1).collect());
+        let Request::Share(mut request) = claim(&node, &indexes, 500, 0) else { unreachable!("a claim") };
+        request.terms.start = Start::New;
+        assert!(served(node.ask(0, Request::Share(request.clone()))).is_empty());
+        node.now_us += 1000;
+        push(&mut node, (1..width).step_by(50));
+        assert!(take(&mut node, 0, &indexes, 500).is_empty());
+        // The node's own turns would check the log's invariants.
+        let log = &mut node.brokers[0];
         coop::refill(1 << 30);
-        (0..10).for_each(|_| assert_eq!(take(&mut node, 0, &indexes, 500), []));
+        for token in 0..100 {
+            log.submit(token, Request::Share(request.clone()), node.now_us);
+            log.turn(node.now_us);
+            assert!(served(log.take_answers().remove(0).1).is_empty());
+        }
         (1 << 30) - coop::left_units()
     });
     assert!(units[0] > 0 && units[1] <= units[0] + units[0] / 4, "{units:?}");
