@@ -85,5 +85,5 @@ def test_a_member_that_follows_a_leader_to_a_returning_broker_keeps_its_records_
     other = Worker(group)
     assert [other.take(1, partition) for partition in set(range(WIDTH)) - moved] == [{0: 2}] * (WIDTH // 2)
     holder.wire = wire
-    acked = parts(holder.open().acknowledge(topics=holder.topics(dict.fromkeys(moved, [(0, 0, ACCEPT)]))))
+    acked = parts(holder.open().acknowledge(topics=holder.topics({partition: [(0, 0, ACCEPT)] for partition in moved})))
     assert {partition: one.error_code for partition, one in acked.items()} == dict.fromkeys(moved, 0)

@@ -183,12 +183,8 @@ impl<T: Copy> Log<T> {
             }
             Kind::Pop(pop) if pop.request.wait_ms > 0 => self.core.finish_early(key),
             Kind::Fetch(fetch) if fetch.request.max_wait_ms > 0 => self.core.finish_early(key),
-            Kind::Feature(FeatureOp::Share(share)) => {
-                if share.cancel() {
-                    self.core.finish_early(key);
-                }
-            }
-            Kind::Topic(_) | Kind::Consume(_) => self.core.finish_early(key),
+            Kind::Feature(FeatureOp::Share(share)) if share.has_writes() => share.stop_claiming(),
+            Kind::Feature(FeatureOp::Share(_)) | Kind::Topic(_) | Kind::Consume(_) => self.core.finish_early(key),
             _ => {}
         }
     }

@@ -89,10 +89,13 @@ impl ShareOp {
         self.request.claims.len().max(self.settles.len()).max(self.candidates_max())
     }
 
-    /// Has it claim no more. Returns whether it may end at once. Otherwise its member has to learn what is being stored.
-    pub(crate) fn cancel(&mut self) -> bool {
+    /// Whether it stores something that its member has to learn of, even if it is cancelled.
+    pub(crate) fn has_writes(&self) -> bool {
+        self.is_writing || self.has_settles()
+    }
+
+    pub(crate) fn stop_claiming(&mut self) {
         self.request.records_max = 0;
-        !self.is_writing && !self.has_settles()
     }
 
     pub(crate) fn has_settles(&self) -> bool {
