@@ -25,10 +25,12 @@ mod hangs;
 mod host;
 mod logins;
 mod observation;
+mod open_batches;
 mod pacing;
 mod registry;
 mod share_sessions;
 mod shared;
+mod signal;
 pub mod storage;
 #[cfg(test)]
 mod tests;
