@@ -19,6 +19,7 @@ RARE_OPTIONS = {
     "sla": "99% within 1s", "backoffMs": 1000, "backoffFactor": 3, "backoffMaxMs": 60_000, "backoffJitterPercent": 10,
     "deliveryLimit": 5, "retentionBytes": 1 << 30, "writeCaching": True, "directWrites": True, "kafkaPartitions": "numbered", "kafkaWidth": 2,
     "kafkaPayload": "plain", "kafkaPartitioner": "hash", "kafkaConfigs": {"max.message.bytes": "100000"},
+    "deadLetterRetentionSeconds": 86_400,
 }
 
 
@@ -277,6 +278,17 @@ def queues_and_groups(api):
 
     [lease] = api.get("resources/queues/thumbnails/leases")["leases"]
     api.post(f"consumer-groups/workers/queues/thumbnails/leases/{lease['id']}/release")
+    pop(api, "thumbnails", "workers")
+    [lease] = api.get("resources/queues/thumbnails/leases")["leases"]
+    for _ in range(2):
+        api.post(f"consumer-groups/workers/queues/thumbnails/leases/{lease['id']}/release", {"dlq": True})
+    push(api, "thumbnails")
+    api.post("consumer-groups/workers/queues/thumbnails/pause")
+    for target in "consumer-groups", "consumer-groups/workers", "consumer-groups/lagging?minLagSeconds=-1":
+        api.get(target)
+    eventually("a paused group", lambda: any("paused" in group for group in api.get("live")["groups"] or []))
+    api.post("consumer-groups/workers/queues/thumbnails/resume")
+    api.post("consumer-groups/typo/queues/thumbnails/pause", status=404)
     pop(api, "thumbnails", "workers")
 
     group = "consumer-groups/billing"

@@ -633,6 +633,12 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
                 "The age at which a message is removed if every group has consumed it.",
             ),
             field(
+                "deadLetterRetentionSeconds",
+                Integer(0),
+                "The time after its failure at which a dead letter is removed. 0, the default, keeps it. \
+                 Any other value needs the store feature `job-control`.",
+            ),
+            field(
                 "maxWaitTimeSeconds",
                 Integer(0),
                 "The age at which a message is removed, even without `retentionEnabled`. 0, the default, keeps it. \
@@ -872,6 +878,21 @@ pub(crate) const SEEK: &[Field] = &[
     field("toEnd", Boolean, "True moves the group past the newest message."),
     field("timestamp", Text, "Moves the group to the first message from this time on, in ISO 8601."),
     field("offset", Integer(0), "Moves the group to this offset. Only in one partition."),
+];
+
+/// The body of a lease's release.
+pub(crate) const RELEASE: &[Field] = &[
+    field(
+        "dlq",
+        Boolean,
+        "True makes a dead letter of the lease's first unfinished message. Without one, nothing is released.",
+    ),
+    field("partition", Text, "With `dlq`: that message's partition. By default, the lease's first one in the list."),
+    field(
+        "firstOffset",
+        Integer(0),
+        "With `dlq`: nothing is released unless the lease still begins at this offset there.",
+    ),
 ];
 
 /// The body of a change of a subscription.

@@ -263,8 +263,9 @@ impl Storage for StoreRole {
         Ok(payload_of!(Answer::Consumed, self.ask(request).await?))
     }
 
-    async fn share(&self, request: ShareRequest) -> Result<ShareAnswer, Refusal> {
-        Ok(payload_of!(Answer::Shared, self.ask(Request::Share(Box::new(request))).await?))
+    async fn share(&self, request: ShareRequest, leaving: impl Future<Output = ()>) -> Result<ShareAnswer, Refusal> {
+        let answer = self.shard.store.request_until(Request::Share(Box::new(request)), leaving).await;
+        Ok(payload_of!(Answer::Shared, answer.map_err(refusal)?))
     }
 
     async fn find_by_time(
@@ -371,6 +372,10 @@ impl Storage for StoreRole {
 
     fn may_have_share_groups(&self) -> bool {
         self.shard.grants.features().is_none_or(|on| on.contains(Feature::SharedLeases))
+    }
+
+    fn takes_snapshot_changes(&self) -> bool {
+        self.shard.has_feature(Feature::JobControl)
     }
 
     async fn has_share_groups(&self) -> Result<bool, Refusal> {

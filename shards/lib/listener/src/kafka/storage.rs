@@ -420,7 +420,8 @@ pub trait Storage: 'static {
     ) -> Result<PerPartition<PartitionBatches>, Refusal>;
 
     /// Acknowledges and claims records for a member of a share group. Acks count during maintenance, when nothing is claimed.
-    async fn share(&self, _: ShareRequest) -> Result<ShareAnswer, Refusal> {
+    /// Once `_leaving` is ready, it claims no more and answers soon.
+    async fn share(&self, _: ShareRequest, _leaving: impl Future<Output = ()>) -> Result<ShareAnswer, Refusal> {
         Err(Refusal::new(Cause::Forbidden, "Share groups need the broker's own Kafka listener"))
     }
 
@@ -515,6 +516,11 @@ pub trait Storage: 'static {
     /// Whether to advertise share groups. That waits for nothing. While storage does not know yet, it says yes: a share
     /// consumer that reconnects would take a no as final.
     fn may_have_share_groups(&self) -> bool {
+        false
+    }
+
+    /// Whether a group's write may bring a [change](queen_model::kafka::groups::SNAPSHOT_CHANGE) of its snapshot.
+    fn takes_snapshot_changes(&self) -> bool {
         false
     }
 

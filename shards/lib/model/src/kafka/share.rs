@@ -1,10 +1,11 @@
 //! What a member of a share group asks of the log: acks by offset, and a claim of further records.
 
-use std::{ops::Range, sync::Arc};
+use std::{iter, ops::Range, sync::Arc};
 
 use bytes::Bytes;
 use queen_ids::TenantId;
 use ring::digest::{Context, SHA256};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{
     convert,
@@ -43,12 +44,51 @@ pub struct ShareRequest {
     pub settles: Vec<ShareSettle>,
     /// The partitions to claim records in, in the order of their turns. They need not have rows.
     pub claims: Vec<TopicPartition>,
+    /// In place of those: topics, in the order of their turns, of which the log only looks at partitions that have records.
+    pub topics: Vec<TopicClaim>,
     /// Maximum number of records of all partitions together.
     pub records_max: u32,
     /// Their maximum size in bytes. The very first batch is claimed whatever its size.
     pub bytes_max: usize,
     /// How long to wait for a first record. A request with `settles` does not wait.
     pub wait_ms: u64,
+}
+
+/// Many partitions of one topic to claim records in.
+#[derive(Clone, Debug)]
+pub struct TopicClaim {
+    /// One of them.
+    pub first: TopicPartition,
+    /// All of them.
+    pub indexes: Indexes,
+}
+
+/// The indexes of some partitions. To clone or compare them costs the same however many they are.
+#[derive(Clone, Debug)]
+pub struct Indexes {
+    sorted: Arc<[u32]>,
+    digest: u64,
+}
+
+impl Indexes {
+    /// Takes indexes that ascend.
+    #[must_use]
+    pub fn new(sorted: Vec<u32>) -> Self {
+        let digest = sorted.iter().fold(0, |digest, index| xxh3_64_with_seed(&index.to_le_bytes(), digest));
+        Self { sorted: sorted.into(), digest }
+    }
+
+    /// Whether this is one of them.
+    #[must_use]
+    pub fn has(&self, index: u32) -> bool {
+        self.sorted.binary_search(&index).is_ok()
+    }
+
+    /// A hash of them.
+    #[must_use]
+    pub fn digest(&self) -> u64 {
+        self.digest
+    }
 }
 
 /// What replaces a queue's lease time and limits for a share group.
@@ -102,7 +142,7 @@ pub struct ShareAnswer {
     pub settled: Vec<Result<(), SettleError>>,
     /// The partitions that have records or an error, in the order of their turns. The records of each ascend.
     pub claimed: Vec<(PartitionKey, Result<Vec<Acquired>, PartitionError>)>,
-    /// About the size of their [batches].
+    /// About the size of their [parts], with stored batches as a whole.
     pub bytes: usize,
 }
 
@@ -115,30 +155,48 @@ pub struct Acquired {
     pub delivery: u32,
 }
 
-/// The size of those records that are not stored as batches, so that [`batches`] has to convert them.
-#[must_use]
-pub fn rendered_bytes(acquired: &[Acquired]) -> usize {
-    let slices = acquired.iter().map(|run| &run.slice).filter(|slice| slice.segment.format() == Format::Records);
-    slices.map(|slice| slice.segment.bytes_between(slice.from, slice.to)).sum()
+impl Acquired {
+    /// Their size, if they are not stored as batches.
+    #[must_use]
+    pub fn stored_bytes(&self) -> usize {
+        self.slice.segment.bytes_between(self.slice.from, self.slice.to)
+    }
+
+    /// Makes a batch of such records.
+    #[must_use]
+    pub fn render(&self, epochs: &LeaderEpochs) -> Bytes {
+        let Slice { segment, from, to } = &self.slice;
+        convert::render_run(segment, *from..*to, epochs.at(*from)).into()
+    }
 }
 
-/// The batches that contain these records of one partition. Stored batches are whole, and share the cache's memory.
-#[must_use]
-pub fn batches(acquired: &[Acquired], epochs: &LeaderEpochs) -> Vec<Bytes> {
-    let (mut batches, mut sent_until) = (Vec::new(), 0);
-    for Acquired { slice: Slice { segment, from, to }, .. } in acquired {
-        if segment.format() == Format::Records {
-            batches.push(convert::render_run(segment, *from..*to, epochs.at(*from)).into());
-            continue;
+/// A piece of the response for a partition.
+#[derive(Debug)]
+pub enum Part<'a> {
+    /// Messages that have to be [rendered](Acquired::render) as a batch.
+    Messages(&'a Acquired),
+    /// A stored batch, which shares the cache's memory, and the offsets that were acquired of it.
+    Batch(Bytes, Vec<Range<u64>>),
+}
+
+/// The pieces that contain these records of one partition.
+pub fn parts(acquired: &[Acquired]) -> impl Iterator<Item = Part<'_>> {
+    let (mut runs, mut done_until) = (acquired.iter().peekable(), 0);
+    iter::from_fn(move || {
+        loop {
+            let Slice { segment, from, to } = &runs.peek().copied()?.slice;
+            if segment.format() == Format::Records {
+                return runs.next().map(Part::Messages);
+            }
+            let start = done_until.max(*from);
+            let Some((bytes, next)) = segment.fitting(start, 0, true).filter(|_| start < *to) else {
+                runs.next();
+                continue;
+            };
+            let within = runs.clone().map(|run| &run.slice).take_while(|slice| slice.from < next);
+            let offsets = within.map(|slice| slice.from.max(start)..slice.to.min(next)).collect();
+            done_until = next;
+            return segment.share(bytes).next().map(|batch| Part::Batch(batch, offsets));
         }
-        let (mut offset, mut bytes) = (sent_until.max(*from), None::<Range<usize>>);
-        while offset < *to
-            && let Some((batch, next)) = segment.fitting(offset, 0, true)
-        {
-            (offset, bytes) = (next, Some(bytes.map_or(batch.start, |before| before.start)..batch.end));
-        }
-        batches.extend(bytes.into_iter().flat_map(|bytes| segment.share(bytes)));
-        sent_until = offset;
-    }
-    batches
+    })
 }

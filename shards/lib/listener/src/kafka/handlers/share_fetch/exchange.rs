@@ -2,9 +2,10 @@
 //!
 //! Acks go with a claim that does not wait. A wait is a call of its own, so that a stop can end it and still report them.
 
-use std::{collections::BTreeMap, rc::Rc};
+use std::{collections::BTreeMap, future::pending, rc::Rc};
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use queen_auth::Resource;
 use queen_kafka::{
     KafkaError,
@@ -15,8 +16,9 @@ use queen_model::{
     id::{QueueId, Uuid},
     kafka::{
         convert::QUICK_BYTES,
+        epochs::LeaderEpochs,
         request::{PartitionError, PartitionKey, TopicPartition},
-        share::{self, Acquired, SettleError, ShareAnswer, ShareRequest, ShareSettle},
+        share::{self, Acquired, Part, SettleError, ShareAnswer, ShareRequest, ShareSettle, TopicClaim},
     },
 };
 use queen_runtime as rt;
@@ -73,8 +75,9 @@ pub(super) struct Exchange<'c, H: Host> {
     /// By their topic ids, which sessions and outcomes use too. Storage knows them by the ids of their queues.
     topics: BTreeMap<Uuid, Result<Rc<TopicCopy>, ErrorCode>>,
     topic_ids: BTreeMap<QueueId, Uuid>,
-    /// Where it has yet to claim.
+    /// Where it has yet to claim. One of these is empty.
     claims: Vec<TopicPartition>,
+    topic_claims: Vec<TopicClaim>,
     outcomes: Outcomes,
     /// What its records hold of the budget for unsent responses, until they are encoded.
     charge: Option<Charge>,
@@ -82,12 +85,25 @@ pub(super) struct Exchange<'c, H: Host> {
 
 impl<'c, H: Host> Exchange<'c, H> {
     pub(super) async fn new(call: Call<'c, H>, member: &'c Member, wanted: Wanted) -> Self {
-        let (topics, topic_ids, claims, outcomes, charge) = Default::default();
-        let mut exchange = Self { call, member, wanted, topics, topic_ids, claims, outcomes, charge };
-        if wanted.records > 0 {
+        let (topics, topic_ids, claims, topic_claims, outcomes, charge) = Default::default();
+        let mut exchange = Self { call, member, wanted, topics, topic_ids, claims, topic_claims, outcomes, charge };
+        if wanted.records > 0 && !exchange.choose_topics().await {
             exchange.choose_claims().await;
         }
         exchange
+    }
+
+    /// Returns `false` if it has to name partitions, which it also does to report their errors.
+    async fn choose_topics(&mut self) -> bool {
+        for (key, indexes) in self.member.next_topics() {
+            pacing::next_part().await;
+            let Ok(first) = partition_of(&self.topic(key.topic, None).await, key) else {
+                self.topic_claims.clear();
+                break;
+            };
+            self.topic_claims.push(TopicClaim { first, indexes });
+        }
+        !self.topic_claims.is_empty()
     }
 
     async fn choose_claims(&mut self) {
@@ -132,7 +148,8 @@ impl<'c, H: Host> Exchange<'c, H> {
             self.call.require(Resource::Topic(&copy.name()))?;
             pacing::next_part().await;
         }
-        self.call.storage_for(Resource::Group(&request.group))?.share(request).await
+        let leaving = self.call.client.unless_leaving(pending::<()>()).map(drop);
+        self.call.storage_for(Resource::Group(&request.group))?.share(request, leaving).await
     }
 
     fn outcome(&mut self, key: PartitionKey) -> &mut Outcome {
@@ -185,18 +202,21 @@ impl<'c, H: Host> Exchange<'c, H> {
         self.take_claimed(answer).await;
     }
 
-    /// Claims, unless the acks have brought records. What a client that leaves is still given, its session releases.
+    /// Claims, unless the acks have brought records. A stop ends the wait, but what is claimed by then is still sent.
     pub(super) async fn wait_for_records(&mut self) {
         let client = self.call.client;
-        if !self.claims.is_empty() {
+        if !self.claims.is_empty() || !self.topic_claims.is_empty() {
             let claimed = self.share(self.request(Vec::new(), self.wanted.wait_ms));
             let wait = if self.wanted.wait_ms > 0 { Wait::Wished } else { client.wait.get() };
-            if let Some(answer) = client.waiting(wait, client.unless_leaving(claimed)).await {
+            let answer = client.waiting(wait, claimed).await;
+            if answer.is_ok() || !client.is_leaving.get() {
                 self.take_claimed(answer).await;
             }
         }
         let outcomes = || self.outcomes.values();
-        if outcomes().any(|it| it.fetch_error != ErrorCode::NONE) && outcomes().all(|it| it.acquired.is_empty()) {
+        if outcomes().all(|it| it.fetch_error == ErrorCode::NONE) {
+            self.member.note_empty(self.claims.len()).await;
+        } else if outcomes().all(|it| it.acquired.is_empty()) {
             // Clients fetch again at once.
             client.pause(BUDGET_PAUSE).await;
         }
@@ -208,12 +228,14 @@ impl<'c, H: Host> Exchange<'c, H> {
 
     fn request(&self, settles: Vec<ShareSettle>, wait_ms: u64) -> ShareRequest {
         let Wanted { records: records_max, bytes: bytes_max, .. } = self.wanted;
-        ShareRequest { claims: self.claims.clone(), records_max, bytes_max, wait_ms, ..self.member.request(settles) }
+        let (claims, topics) = (self.claims.clone(), self.topic_claims.clone());
+        ShareRequest { claims, topics, records_max, bytes_max, wait_ms, ..self.member.request(settles) }
     }
 
     async fn take_claimed(&mut self, answer: Result<ShareAnswer, Refusal>) {
         let Ok(ShareAnswer { claimed, bytes, .. }) = answer else {
-            for partition in std::mem::take(&mut self.claims) {
+            let of_topics = std::mem::take(&mut self.topic_claims).into_iter().map(|topic| topic.first);
+            for partition in of_topics.chain(std::mem::take(&mut self.claims)) {
                 pacing::next_part().await;
                 self.outcome(self.key_for_client(partition.key)).fetch_error = STORAGE_FAILED;
             }
@@ -221,6 +243,7 @@ impl<'c, H: Host> Exchange<'c, H> {
         };
         if !claimed.is_empty() {
             self.claims.clear();
+            self.topic_claims.clear();
         }
         self.charge = (bytes > UNCHARGED_BYTES).then(|| self.call.kafka.host.unsent().charge_anyway(bytes));
         let mut revoked = Vec::new();
@@ -240,7 +263,7 @@ impl<'c, H: Host> Exchange<'c, H> {
         }
         if !revoked.is_empty() {
             revoked.iter().for_each(|&key| self.outcome(key).fetch_error = ErrorCode::TOPIC_AUTHORIZATION_FAILED);
-            Box::pin(self.member.release(self.call.kafka, &revoked)).await;
+            Box::pin(self.member.release(self.call.kafka, &revoked, None)).await;
         }
     }
 
@@ -251,15 +274,24 @@ impl<'c, H: Host> Exchange<'c, H> {
             last_offset: run[run.len() - 1].slice.to.cast_signed() - 1,
             delivery_count: i16::try_from(run[0].delivery).unwrap_or(i16::MAX),
         }));
-        let (epochs, rendered_bytes) = (topic.get().epochs(key.index), share::rendered_bytes(&acquired));
-        let batches = move || share::batches(&acquired, &epochs);
-        self.outcome(key).batches = if rendered_bytes <= QUICK_BYTES {
-            queen_coop::spend_bytes(rendered_bytes);
-            batches()
-        } else {
-            rt::offload(batches).await
-        };
+        let (epochs, open_batches) = (topic.get().epochs(key.index), &self.call.kafka.shared().open_batches);
+        for part in share::parts(&acquired) {
+            pacing::next_part().await;
+            let batch = match part {
+                Part::Batch(stored, offsets) => open_batches.cut(key, stored, offsets).await,
+                Part::Messages(messages) => render(messages.clone(), epochs.clone()).await,
+            };
+            self.outcome(key).batches.push(batch);
+        }
     }
+}
+
+async fn render(messages: Acquired, epochs: LeaderEpochs) -> Bytes {
+    if messages.stored_bytes() > QUICK_BYTES {
+        return rt::offload(move || messages.render(&epochs)).await;
+    }
+    queen_coop::spend_bytes(messages.stored_bytes());
+    messages.render(&epochs)
 }
 
 fn partition_of(topic: &Result<Rc<TopicCopy>, ErrorCode>, key: PartitionKey) -> Result<TopicPartition, ErrorCode> {
