@@ -58,7 +58,8 @@ class Pusher:
         """Each batch is sent once the one before is stored."""
         left = deque(encoded)
         while left:
-            batch, size = [], 0
+            batch: list[bytes] = []
+            size = 0
             while left and len(batch) < BATCH_ITEMS_MAX and (not batch or size + len(left[0]) <= BATCH_BYTES_MAX):
                 size += len(left[0])
                 batch.append(left.popleft())

@@ -19,7 +19,7 @@ RARE_OPTIONS = {
     "sla": "99% within 1s", "backoffMs": 1000, "backoffFactor": 3, "backoffMaxMs": 60_000, "backoffJitterPercent": 10,
     "deliveryLimit": 5, "retentionBytes": 1 << 30, "writeCaching": True, "directWrites": True, "kafkaPartitions": "numbered", "kafkaWidth": 2,
     "kafkaPayload": "plain", "kafkaPartitioner": "hash", "kafkaConfigs": {"max.message.bytes": "100000"},
-    "deadLetterRetentionSeconds": 86_400,
+    "deadLetterRetentionSeconds": 86_400, "jobOptions": True,
 }
 
 

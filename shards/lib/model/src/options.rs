@@ -69,13 +69,16 @@ pub struct QueueOptions {
     /// Remove the oldest messages of a partition beyond this many stored bytes, even if `retention_enabled` is off. 0
     /// keeps them. Use [`size_limit_bytes`](Self::size_limit_bytes) for what is in force.
     pub retention_bytes: i64,
-    /// With `QUEEN_JOB_OPTIONS`, a pop over several queues takes the higher priority first.
+    /// Puts `priority`, `max_size` and `retry_delay_ms` in force, as `QUEEN_JOB_OPTIONS` does for all queues. It is only stored
+    /// while the store has the feature for that.
+    pub has_job_options: bool,
+    /// A pop over several queues takes the higher priority first.
     pub priority: i64,
     /// Stored and returned, without effect.
     pub ttl_s: i64,
-    /// With `QUEEN_JOB_OPTIONS`, the most [pending](crate::bound) messages. 0 is no limit.
+    /// The most [pending](crate::bound) messages. 0 is no limit.
     pub max_size: i64,
-    /// As it is shown. Use [`fixed_delay_ms`](Self::fixed_delay_ms) for what `QUEEN_JOB_OPTIONS` puts in force.
+    /// As it is shown. Use [`fixed_delay_ms`](Self::fixed_delay_ms) for what the job options put in force.
     pub retry_delay_ms: i64,
     /// Whether a client has set that. Earlier releases store its default with every queue, and drop this.
     pub is_retry_delay_set: bool,
@@ -236,6 +239,7 @@ impl Default for QueueOptions {
             completed_retention_s: 0,
             max_wait_s: 0,
             retention_bytes: 0,
+            has_job_options: false,
             priority: 0,
             ttl_s: 3600,
             max_size: 0,
@@ -452,6 +456,8 @@ pub struct OptionsPatch {
     pub max_wait_s: Change<i64>,
     /// `retentionBytes`
     pub retention_bytes: Change<i64>,
+    /// `jobOptions`
+    pub has_job_options: Change<bool>,
     /// `priority`
     pub priority: Change<i64>,
     /// `ttl`
@@ -521,6 +527,7 @@ impl OptionsPatch {
             Arc::make_mut(&mut options.topic).configs.remove(RETENTION_BYTES);
         }
         self.retention_bytes.apply(&mut options.retention_bytes, default.retention_bytes);
+        self.has_job_options.apply(&mut options.has_job_options, default.has_job_options);
         self.priority.apply(&mut options.priority, default.priority);
         self.ttl_s.apply(&mut options.ttl_s, default.ttl_s);
         self.max_size.apply(&mut options.max_size, default.max_size);

@@ -66,6 +66,7 @@ options! {
     completed_retention_s: as_i64,
     max_wait_s: as_i64,
     retention_bytes: as_i64,
+    has_job_options: as_bool,
     priority: as_i64,
     ttl_s: as_i64,
     max_size: as_i64,

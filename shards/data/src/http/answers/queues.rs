@@ -39,6 +39,7 @@ pub(super) const COMMON_OPTIONS: &[Entry] = &[
     always("leaseTime", Integer, "Seconds that a message waits for its ack."),
     always("retryLimit", Integer, "How often a message is tried again before it is a dead letter."),
     maybe("leaseMode", Word(&["message"]), "There if each message has a lease of its own."),
+    maybe("jobOptions", Is(true), "There if `retryDelay`, `maxSize` and `priority` take effect without `QUEEN_JOB_OPTIONS`."),
     maybe("deliveryLimit", Count, "If set: the failures and expired leases that make a dead letter."),
     maybe("retentionBytes", Count, "If set: the size limit of each partition."),
     maybe("deadLetterRetentionSeconds", Count, "If set: the time after which a dead letter is removed."),
@@ -52,7 +53,7 @@ pub(super) const COMMON_OPTIONS: &[Entry] = &[
     always(
         "retryDelay",
         Integer,
-        "With `QUEEN_JOB_OPTIONS`: the delay after a failure. It shows 1000 until it is set, and has no effect until then.",
+        "With job options: the delay after a failure. It shows 1000 until it is set, and has no effect until then.",
     ),
     always("ttl", Integer, "Stored and shown, without effect."),
 ];
@@ -64,7 +65,7 @@ pub(super) const RETENTION: &[Entry] = &[
 ];
 
 pub(super) const PRIORITY: Entry =
-    always("priority", Integer, "With `QUEEN_JOB_OPTIONS`: a pop over several queues takes the higher one first.");
+    always("priority", Integer, "With job options: a pop over several queues takes the higher one first.");
 
 const EFFECTS: &[Entry] = &[
     maybe(
@@ -97,7 +98,7 @@ const OPTIONS: Kind = shape(
         KAFKA_PAYLOAD,
         maybe("kafkaPartitioner", Word(&["hash"]), "There if pushes are hashed onto Kafka's partitions."),
         PRIORITY,
-        always("maxSize", Integer, "With `QUEEN_JOB_OPTIONS`: the most pending messages; 0 is no limit."),
+        always("maxSize", Integer, "With job options: the most pending messages; 0 is no limit."),
         always("encryptionEnabled", Boolean, "Whether payloads are stored encrypted, if the broker has a key."),
         always("retentionSinkHold", Boolean, "Stored and shown, without effect."),
         always("retentionSinkHoldMaxSeconds", Integer, "Stored and shown, without effect."),

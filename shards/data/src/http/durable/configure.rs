@@ -24,13 +24,14 @@ use queen_model::{
     row::QueueRow,
 };
 use queen_wire::{
-    durable::{self, Given, Number, Switch, parse_configure},
+    durable::{self, Given, Number, Preset, Switch, parse_configure},
     json::write::member,
 };
 
 use super::{
     Plan,
     ineffective::{Broker, append_effects, ineffective_options},
+    presets,
     queue_ids::parse_optional_id,
 };
 use crate::http::{
@@ -57,6 +58,8 @@ pub(super) struct ConfigurePlan {
     has_feature: bool,
     /// Whether the client may read all options. Otherwise it gets those that the view `topic` has.
     shows_options: bool,
+    /// Whether a preset has left the retention as it was.
+    withholds_retention: bool,
 }
 
 /// A queue that has the options which were asked for.
@@ -71,12 +74,14 @@ impl Edge {
         let (tenant, queue, if_absent) = (call.tenant, Arc::from(&*configure.queue), configure.conditions.if_absent);
         let id = parse_optional_id("ifQueueId", configure.conditions.queue_id.as_deref())?;
         let names_use = configure.switches.iter().any(|(switch, _)| *switch == Switch::KafkaUsed);
+        let preset = configure.preset;
         let mut patch = Box::new(patch(configure)?);
         if names_use && patch.topic.indexing.is_none() {
             call.value_ignored("kafkaPartitions", "null", "kafkaUsed needs it");
         }
-        let plan = ConfigurePlan {
+        let mut plan = ConfigurePlan {
             asked: patch.clone(),
+            withholds_retention: false,
             broker: self.option_support(),
             has_key: self.node.config.has_encryption_key,
             has_feature: self.has_feature(Feature::Encryption),
@@ -105,16 +110,23 @@ impl Edge {
         // Lists show a queue as ranked by its partitions' names, and store nothing.
         let may_unrank = (patch.topic.indexing, patch.topic.occasion) == (Some(Indexing::Numbered), CHOICE);
         let may_describe = plan.shows_options || may(Operation::Describe);
-        let needs_row = is_conditional || follows_names || may_unrank || !patch.topic.configs.is_empty();
-        // An older broker would drop this option.
-        let expires_letters = matches!(patch.dead_letter_retention_s, Change::Set(1..));
-        if !if_absent && !needs_row && !expires_letters && may_create && change.is_ok() {
+        let needs_row =
+            is_conditional || follows_names || may_unrank || preset.is_some() || !patch.topic.configs.is_empty();
+        let job_control = option_of_job_control(&patch, preset);
+        if !if_absent && !needs_row && job_control.is_none() && may_create && change.is_ok() {
             return self.serve_from_store(call, Request::Configure { tenant, queue, patch }, Plan::Configure(plan));
         }
         let edge = Rc::clone(self);
         Ok(call.respond_with(async move {
-            if expires_letters {
-                edge.require_feature(Feature::JobControl, "`deadLetterRetentionSeconds`").await?;
+            if let Some(option) = job_control {
+                edge.require_feature(Feature::JobControl, option).await?;
+            }
+            if let Some(preset) = preset {
+                let retaining = presets::with_retention(preset, &patch);
+                plan.withholds_retention = edge.would_preset_remove_messages(tenant, &queue, (&patch, &retaining)).await?;
+                if !plan.withholds_retention {
+                    *patch = retaining;
+                }
             }
             let row = match change {
                 _ if if_absent => {
@@ -257,6 +269,14 @@ impl Edge {
     }
 }
 
+/// The option of a patch that needs the store feature `job-control`, because an older broker would drop it.
+fn option_of_job_control(patch: &OptionsPatch, preset: Option<Preset>) -> Option<&'static str> {
+    if patch.has_job_options == Change::Set(true) {
+        return Some(if preset == Some(Preset::Jobs) { "The preset `jobs`" } else { "`jobOptions`" });
+    }
+    matches!(patch.dead_letter_retention_s, Change::Set(1..)).then_some("`deadLetterRetentionSeconds`")
+}
+
 /// The response for a caller who may not describe the queue.
 fn bare_reply(row: &QueueRow) -> Reply {
     Reply::object(200, |body| {
@@ -365,6 +385,9 @@ fn patch(configure: durable::Configure<'_>) -> Result<OptionsPatch, ApiError> {
     for (number, given) in configure.numbers {
         set_number(&mut patch, number, given);
     }
+    if let Some(preset) = configure.preset {
+        presets::add_options(preset, &mut patch);
+    }
     if patch.topic.indexing.is_some() {
         patch.topic.occasion = CHOICE;
     }
@@ -439,6 +462,7 @@ fn set_switch(patch: &mut OptionsPatch, switch: Switch, given: Given<bool>) {
         Switch::DeadLetterQueue => &mut patch.dead_letter_queue,
         Switch::DlqAfterMaxRetries => &mut patch.dlq_after_max_retries,
         Switch::EncryptionEnabled => &mut patch.encryption_enabled,
+        Switch::JobOptions => &mut patch.has_job_options,
         Switch::RetentionEnabled => &mut patch.retention_enabled,
         Switch::RetentionSinkHold => &mut patch.retention_sink_hold,
     };
@@ -448,7 +472,9 @@ fn set_switch(patch: &mut OptionsPatch, switch: Switch, given: Given<bool>) {
 impl ConfigurePlan {
     /// The response, which names the options that were asked for in vain.
     pub(super) fn reply(&self, row: &QueueRow) -> Reply {
-        let header_lines = ignored_line(ineffective_options(&self.asked, &row.options, self.broker)).into();
+        let mut notes = ineffective_options(&self.asked, &row.options, self.broker);
+        notes.extend(self.withholds_retention.then(|| presets::RETENTION_WITHHELD.to_owned()));
+        let header_lines = ignored_line(notes).into();
         Reply { header_lines, ..Reply::object(200, |body| self.append(body, row)) }
     }
 
@@ -549,6 +575,9 @@ pub(super) fn append_optional(body: &mut Vec<u8>, options: &QueueOptions) {
     if options.leases_messages() {
         member(body, "leaseMode").plain("message");
     }
+    if options.has_job_options {
+        member(body, "jobOptions").boolean(true);
+    }
     if options.write_caching() {
         member(body, "writeCaching").boolean(true);
     }
@@ -587,7 +616,7 @@ mod tests {
             "retryLimit":2,"delayedProcessing":3,"windowBuffer":4,"minPopWaitTime":5,"dedupWindowSeconds":6,
             "retentionSeconds":7,"completedRetentionSeconds":8,"maxWaitTimeSeconds":9,"priority":10,"ttl":11,
             "maxSize":12,"retryDelay":13,"retentionSinkHoldMaxSeconds":14,"deliveryLimit":15,"deadLetterQueue":false,
-            "leaseMode":"message","deadLetterRetentionSeconds":21,
+            "leaseMode":"message","jobOptions":true,"deadLetterRetentionSeconds":21,
             "retentionBytes":16000000000,"backoffMs":17,"backoffFactor":18,"backoffMaxMs":19,"backoffJitterPercent":20,
             "dlqAfterMaxRetries":false,"encryptionEnabled":true,"retentionEnabled":true,"retentionSinkHold":true}}"#;
         let patch = patch(parse_configure(body, 8).expect("a configuration")).expect("a patch");
@@ -611,6 +640,7 @@ mod tests {
                 completed_retention_s: 8,
                 max_wait_s: 9,
                 retention_bytes: 16_000_000_000,
+                has_job_options: true,
                 priority: 10,
                 ttl_s: 11,
                 max_size: 12,

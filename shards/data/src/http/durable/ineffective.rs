@@ -19,7 +19,7 @@ pub(super) struct Broker {
     pub(super) direct_writes_obstacle: Option<&'static str>,
 }
 
-const NEEDS_SWITCH: &str = "it needs QUEEN_JOB_OPTIONS=true";
+const NEEDS_SWITCH: &str = "it needs QUEEN_JOB_OPTIONS=true or the option jobOptions";
 const NEEDS_BACKOFF: &str = "it needs backoffMs";
 const NEEDS_RETENTION: &str = "it needs retentionEnabled";
 const NEEDS_DELETE: &str = "cleanup.policy lacks delete";
@@ -63,7 +63,7 @@ fn append_defaults(body: &mut Vec<u8>, options: &QueueOptions) {
     if !options.leases_messages() {
         member(body, "leaseMode").plain("partition");
     }
-    for (name, is_on) in [("writeCaching", options.write_caching()), ("directWrites", options.asks_for_direct_writes())]
+    for (name, is_on) in [("jobOptions", options.has_job_options), ("writeCaching", options.write_caching()), ("directWrites", options.asks_for_direct_writes())]
     {
         if !is_on {
             member(body, name).boolean(false);
@@ -124,7 +124,7 @@ fn reasons(asked: &OptionsPatch, now: &QueueOptions, broker: Broker) -> Vec<(&'s
     let is_set = |change| matches!(change, Change::Set(_));
     let is_on = |change| matches!(change, Change::Set(value) if value != 0);
     let (lacks_switch, has_backoff, keeps_all) =
-        (!broker.has_job_options, now.backoff.is_on(), !now.topic.allows_deletion());
+        (!broker.has_job_options && !now.has_job_options, now.backoff.is_on(), !now.topic.allows_deletion());
     let (topic, keeps_letters) = (&asked.topic, now.keeps_dead_letters());
     let names_routing = topic.hashes_names == Change::Set(true) || topic.indexing.is_some();
     let is_ranked = now.topic.indexing == Some(Indexing::Ranked);
@@ -135,10 +135,11 @@ fn reasons(asked: &OptionsPatch, now: &QueueOptions, broker: Broker) -> Vec<(&'s
         (
             "retryDelay",
             is_on(asked.retry_delay_ms) && lacks_switch,
-            "it needs QUEEN_JOB_OPTIONS=true; backoffMs does not",
+            "it needs QUEEN_JOB_OPTIONS=true or the option jobOptions; backoffMs does not",
         ),
         ("retryDelay", is_on(asked.retry_delay_ms) && has_backoff, "backoffMs wins over it"),
         ("leaseMode", asked.has_message_leases == Change::Set(true) && !now.leases_messages(), NEEDS_SHARED_LEASES),
+        ("jobOptions", asked.has_job_options == Change::Set(false) && broker.has_job_options, "QUEEN_JOB_OPTIONS keeps them on"),
         ("maxSize", is_on(asked.max_size) && lacks_switch, NEEDS_SWITCH),
         ("priority", is_on(asked.priority) && lacks_switch, NEEDS_SWITCH),
         ("backoffFactor", is_on(asked.backoff.factor) && !has_backoff, NEEDS_BACKOFF),

@@ -27,6 +27,7 @@ mod log_start;
 mod messages;
 mod paging;
 mod pop;
+mod presets;
 mod push;
 mod push_batches;
 mod queue_ids;
@@ -538,7 +539,7 @@ impl Edge {
             }
         };
         let mut stored = self.store_work(source, items, plan, None);
-        (stored.viewer, stored.charge) = (self.node.config.has_job_options.then(|| Viewer::of(call)), charge);
+        (stored.viewer, stored.charge) = (Some(Viewer::of(call)), charge);
         Ok(call.pending(Work::Stored(stored)))
     }
 

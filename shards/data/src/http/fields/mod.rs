@@ -528,6 +528,12 @@ pub(crate) const EXTEND: &[Field] =
 /// The body of a durable configuration.
 pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
     QUEUE,
+    field(
+        "preset",
+        Word(&["jobs", "events"]),
+        "Sets the options for independent jobs, or for a log that HTTP and Kafka share. Those that the request names win. \
+         On a queue that has messages, it sets no retention.",
+    ),
     field("namespace", Text, "A name that several queues share, for pops across them."),
     field("task", Text, "A second shared name, used like `namespace`."),
     field(
@@ -592,20 +598,26 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
                 "A random share of each delay is taken off, up to this; 0 by default.",
             ),
             field(
+                "jobOptions",
+                Boolean,
+                "Whether the next three options take effect; false by default. `QUEEN_JOB_OPTIONS` does that for all queues. \
+                 It needs the store feature `job-control`.",
+            ),
+            field(
                 "retryDelay",
                 Integer(0),
-                "With `QUEEN_JOB_OPTIONS`: a delay in milliseconds that does not grow. `backoffMs` wins over it.",
+                "With `jobOptions`: a delay in milliseconds that does not grow. `backoffMs` wins over it.",
             ),
             field(
                 "maxSize",
                 Integer(0),
-                "With `QUEEN_JOB_OPTIONS`: a push gets 429 if more than this many messages would be pending. \
+                "With `jobOptions`: a push gets 429 if more than this many messages would be pending. \
                  While none are pending, a push of any size is accepted. 0, the default, is no limit.",
             ),
             field(
                 "priority",
                 Integer(-2_147_483_647),
-                "With `QUEEN_JOB_OPTIONS`: a pop over several queues takes the higher priority first; 0 by default.",
+                "With `jobOptions`: a pop over several queues takes the higher priority first; 0 by default.",
             ),
             field("delayedProcessing", Integer(0), "Seconds until a pushed message can be popped."),
             field(

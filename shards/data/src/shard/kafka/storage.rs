@@ -221,9 +221,6 @@ impl Storage for StoreRole {
     }
 
     async fn is_full(&self, tenant: TenantId, arrival: &Arrival) -> bool {
-        if !self.shard.node.config.has_job_options {
-            return false;
-        }
         matches!(self.shard.store.request(Request::Room(tenant, arrival.clone())).await, Err(Failure::QueueFull(_)))
     }
 

@@ -71,8 +71,9 @@ impl<F: Feature> Core<F> {
         named_ms: Option<u64>,
         nth: Option<i64>,
     ) -> Option<u64> {
-        let options = &self.cache.queue_of(partition).row.options;
-        let of_queue = (options.backoff, if self.has_job_options { options.fixed_delay_ms() } else { 0 });
+        let queue = self.cache[partition].queue;
+        let fixed_ms = self.job_options(queue).map_or(0, |options| options.fixed_delay_ms());
+        let of_queue = (self.cache[queue].row.options.backoff, fixed_ms);
         picker::delay_ms(named_ms, nth, of_queue, || self.draw())
     }
 

@@ -236,9 +236,7 @@ impl<F: Feature> Core<F> {
 
     /// Orders queues by priority. Within each, the one behind the last that was served comes first.
     fn in_turn(&self, mut queues: Vec<QueueSlot>, last: &BTreeMap<i64, QueueId>) -> Vec<QueueSlot> {
-        if self.has_job_options {
-            queues.sort_by_key(|&queue| Reverse(self.priority_of(queue)));
-        }
+        queues.sort_by_key(|&queue| Reverse(self.priority_of(queue)));
         for equals in queues.chunk_by_mut(|&one, &next| self.priority_of(one) == self.priority_of(next)) {
             let last = last.get(&self.priority_of(equals[0]));
             let served = equals.iter().position(|&queue| Some(&self.cache[queue].row.id) == last);
@@ -249,7 +247,12 @@ impl<F: Feature> Core<F> {
 
     /// The priority that is in force for a queue.
     pub(crate) fn priority_of(&self, queue: QueueSlot) -> i64 {
-        if self.has_job_options { self.cache[queue].row.options.priority } else { 0 }
+        self.job_options(queue).map_or(0, |options| options.priority)
+    }
+
+    /// A queue's options, if its `priority`, `maxSize` and `retryDelay` are in force.
+    pub(crate) fn job_options(&self, queue: QueueSlot) -> Option<&queen_model::options::QueueOptions> {
+        Some(&self.cache[queue].row.options).filter(|options| self.has_job_options || options.has_job_options)
     }
 
     /// Whether the queues of a pop's groups, which are in turn, differ in priority.

@@ -29,6 +29,7 @@ const DURABLE_OPTIONS: &[&str] = &[
     "directWrites",
     "dlqAfterMaxRetries",
     "encryptionEnabled",
+    "jobOptions",
     "kafkaFirstWidth",
     "kafkaPartitioner",
     "kafkaPartitions",
@@ -42,6 +43,7 @@ const DURABLE_OPTIONS: &[&str] = &[
     "minPopWaitTime",
     "namespace",
     "partitions",
+    "preset",
     "priority",
     "retentionBytes",
     "retentionEnabled",
@@ -74,6 +76,8 @@ const EPHEMERAL_OPTIONS: &[&str] = &[
 ///
 /// Options that are not named stay as they are. A queue that does not exist is created: durable, unless --ephemeral is
 /// given. `queen queue show` lists a queue's options. Kafka's topic configs are named like kafkaConfigs.retention.ms.
+///
+/// preset=jobs sets the options for independent jobs, and preset=events those for a log that HTTP and Kafka share.
 ///
 /// partitions=N sets the number of partitions that Kafka's clients see, which can only grow. It is shown as kafkaWidth.
 #[derive(Debug, clap::Args)]

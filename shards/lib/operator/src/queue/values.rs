@@ -13,6 +13,7 @@ const BOOLEANS: &[&str] = &[
     "directWrites",
     "dlqAfterMaxRetries",
     "encryptionEnabled",
+    "jobOptions",
     "retentionEnabled",
     "retentionSinkHold",
     "sharded",

@@ -24,6 +24,8 @@ pub struct Configure<'a> {
     pub queue: Cow<'a, str>,
     /// `"mode":"replace"`: options that are not named go back to their defaults.
     pub replace: bool,
+    /// `preset`, in the options or in the body itself; the one in the options wins.
+    pub preset: Option<Preset>,
     /// `namespace`, in the options or in the body itself; the one in the options wins.
     pub namespace: Option<Given<Cow<'a, str>>>,
     /// `task`, likewise.
@@ -46,6 +48,15 @@ pub struct Configure<'a> {
     pub kafka_configs: KafkaConfigs<'a>,
     /// What has to hold, or nothing is changed.
     pub conditions: ConfigureConditions<'a>,
+}
+
+/// A name for the options that suit one use of a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Preset {
+    /// `jobs`: independent work.
+    Jobs,
+    /// `events`: a log that HTTP and Kafka share.
+    Events,
 }
 
 /// Topic configs by name: the values to set, or `None` to remove one.
@@ -131,6 +142,8 @@ pub enum Switch {
     DlqAfterMaxRetries,
     /// `encryptionEnabled`
     EncryptionEnabled,
+    /// `jobOptions`
+    JobOptions,
     /// `retentionEnabled`
     RetentionEnabled,
     /// `retentionSinkHold`
@@ -187,10 +200,11 @@ const NUMBERS: [(&str, Number, Range); 23] = [
     ("kafkaFirstWidth", Number::KafkaFirstWidth, WIDTH),
 ];
 
-const SWITCHES: [(&str, Switch); 8] = [
+const SWITCHES: [(&str, Switch); 9] = [
     ("deadLetterQueue", Switch::DeadLetterQueue),
     ("dlqAfterMaxRetries", Switch::DlqAfterMaxRetries),
     ("encryptionEnabled", Switch::EncryptionEnabled),
+    ("jobOptions", Switch::JobOptions),
     ("retentionEnabled", Switch::RetentionEnabled),
     ("retentionSinkHold", Switch::RetentionSinkHold),
     ("writeCaching", Switch::WriteCaching),
@@ -232,7 +246,8 @@ pub fn parse_configure(body: &[u8], context: impl Context) -> Result<Configure<'
             },
             else => {
                 let is_option = top.read(scanner, key, depth_max)?;
-                if is_option && !key.is("namespace") && !key.is("task") && top_names.len() < TOP_NAMES_MAX {
+                let may_stand_beside = ["namespace", "task", PRESET.field].iter().any(|name| key.is(name));
+                if is_option && !may_stand_beside && top_names.len() < TOP_NAMES_MAX {
                     top_names.push(key);
                 }
                 is_option
@@ -252,11 +267,14 @@ pub fn parse_configure(body: &[u8], context: impl Context) -> Result<Configure<'
             if conditions.if_absent && (conditions.queue_id.is_some() || conditions.options.is_some()) {
                 return Err(BodyError::wrong("ifAbsent", "the only condition"));
             }
-            let (namespace, task) = (top.namespace.clone(), top.task.clone());
+            let (namespace, task, is_events) = (top.namespace.clone(), top.task.clone(), top.is_events.clone());
             let options = nested?.unwrap_or(top);
             Ok(Configure {
                 queue,
                 replace,
+                preset: options.is_events.or(is_events).transpose()?.flatten().map(|is_events| {
+                    if is_events { Preset::Events } else { Preset::Jobs }
+                }),
                 namespace: options.namespace.or(namespace).transpose()?,
                 task: options.task.or(task).transpose()?,
                 has_message_leases: options.has_message_leases.transpose()?,
@@ -274,6 +292,7 @@ pub fn parse_configure(body: &[u8], context: impl Context) -> Result<Configure<'
 }
 
 const MODE: Choice = Choice { field: "mode", words: ["merge", "replace"], expected: r#""merge" or "replace""# };
+const PRESET: Choice = Choice { field: "preset", words: ["jobs", "events"], expected: r#""jobs" or "events""# };
 const LEASE_MODE: Choice =
     Choice { field: "leaseMode", words: ["partition", "message"], expected: r#""partition" or "message""# };
 const KAFKA_PARTITIONS: Choice =
@@ -289,6 +308,7 @@ type Read<T> = Result<Given<T>, BodyError>;
 /// The options read so far, with one slot for each: if an option is given twice, the last one counts.
 #[derive(Default)]
 struct Options<'a> {
+    is_events: Option<Member<bool>>,
     namespace: Option<Read<Cow<'a, str>>>,
     task: Option<Read<Cow<'a, str>>>,
     numbers: [Option<Read<i64>>; NUMBERS.len()],
@@ -318,6 +338,8 @@ impl<'a> Options<'a> {
             self.numbers[at] = Some(number(scanner, name, range, depth_max)?);
         } else if let Some(at) = SWITCHES.iter().position(|(name, _)| key.is(name)) {
             self.switches[at] = Some(given(fields::boolean(scanner, SWITCHES[at].0, depth_max)?));
+        } else if key.is(PRESET.field) {
+            self.is_events = Some(PRESET.read(scanner, depth_max)?);
         } else if key.is(LEASE_MODE.field) {
             self.has_message_leases = Some(given(LEASE_MODE.read(scanner, depth_max)?));
         } else if key.is(KAFKA_PARTITIONS.field) {

@@ -32,7 +32,7 @@ use std::{borrow::Cow, str::FromStr};
 
 pub use ack::{Ack, Acks, parse_ack, parse_ack_batch};
 pub use changed::{CHANGED_ENTRIES_MAX, CHANGED_ROWS_MAX, ChangedEntry, parse_changed};
-pub use configure::{Configure, ConfigureConditions, Given, KafkaConfigs, Number, Switch, parse_configure};
+pub use configure::{Configure, ConfigureConditions, Given, KafkaConfigs, Number, Preset, Switch, parse_configure};
 pub use fetch::{FETCH_ENTRIES_MAX, Fetch, FetchEntry, FetchFrom, FetchWatch, WAIT_MAX_MS, parse_fetch};
 pub use groups::{LetterChoice, SeekTo, Timestamp, parse_release, parse_seek, parse_subscription};
 pub use kafka_batches::{BatchProducer, KafkaBatch};

@@ -44,7 +44,7 @@ pub(crate) enum Verdict {
 impl Bounds {
     /// Admits all of a push or none. Returns `None` if it may go on.
     pub(crate) fn admit_push(&mut self, core: &mut Core, key: OpKey, op: &mut PushOp) -> Option<StepResult> {
-        if op.is_admitted || !core.has_job_options {
+        if op.is_admitted {
             return None;
         }
         let push = &op.request;
@@ -182,7 +182,7 @@ impl Bounds {
 
 /// The `maxSize` that is in force for a queue.
 pub(crate) fn bound_of(core: &Core, queue: QueueSlot) -> Option<u64> {
-    u64::try_from(core.cache[queue].row.options.max_size).ok().filter(|&max| max > 0 && core.has_job_options)
+    u64::try_from(core.job_options(queue)?.max_size).ok().filter(|&max| max > 0)
 }
 
 /// How many messages of a part are no duplicates. `None` while the store is asked. It creates nothing.

@@ -28,7 +28,7 @@ impl TransactionOp {
         // The messages of timers, redrives and the spool have been accepted before.
         let is_exempt =
             self.request.skips_duplicates && self.request.stream.is_none() || !self.request.letters.is_empty();
-        if !core.has_job_options || is_exempt {
+        if is_exempt {
             return None;
         }
         // It may have been admitted before, and lost against another broker's write.
