@@ -39,7 +39,11 @@ pub(super) const COMMON_OPTIONS: &[Entry] = &[
     always("leaseTime", Integer, "Seconds that a message waits for its ack."),
     always("retryLimit", Integer, "How often a message is tried again before it is a dead letter."),
     maybe("leaseMode", Word(&["message"]), "There if each message has a lease of its own."),
-    maybe("jobOptions", Is(true), "There if `retryDelay`, `maxSize` and `priority` take effect without `QUEEN_JOB_OPTIONS`."),
+    maybe(
+        "jobOptions",
+        Is(true),
+        "There if `retryDelay`, `maxSize` and `priority` take effect without `QUEEN_JOB_OPTIONS`.",
+    ),
     maybe("deliveryLimit", Count, "If set: the failures and expired leases that make a dead letter."),
     maybe("retentionBytes", Count, "If set: the size limit of each partition."),
     maybe("deadLetterRetentionSeconds", Count, "If set: the time after which a dead letter is removed."),

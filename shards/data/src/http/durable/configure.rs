@@ -123,7 +123,8 @@ impl Edge {
             }
             if let Some(preset) = preset {
                 let retaining = presets::with_retention(preset, &patch);
-                plan.withholds_retention = edge.would_preset_remove_messages(tenant, &queue, (&patch, &retaining)).await?;
+                plan.withholds_retention =
+                    edge.would_preset_remove_messages(tenant, &queue, (&patch, &retaining)).await?;
                 if !plan.withholds_retention {
                     *patch = retaining;
                 }

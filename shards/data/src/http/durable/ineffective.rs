@@ -63,8 +63,11 @@ fn append_defaults(body: &mut Vec<u8>, options: &QueueOptions) {
     if !options.leases_messages() {
         member(body, "leaseMode").plain("partition");
     }
-    for (name, is_on) in [("jobOptions", options.has_job_options), ("writeCaching", options.write_caching()), ("directWrites", options.asks_for_direct_writes())]
-    {
+    for (name, is_on) in [
+        ("jobOptions", options.has_job_options),
+        ("writeCaching", options.write_caching()),
+        ("directWrites", options.asks_for_direct_writes()),
+    ] {
         if !is_on {
             member(body, name).boolean(false);
         }
@@ -139,7 +142,11 @@ fn reasons(asked: &OptionsPatch, now: &QueueOptions, broker: Broker) -> Vec<(&'s
         ),
         ("retryDelay", is_on(asked.retry_delay_ms) && has_backoff, "backoffMs wins over it"),
         ("leaseMode", asked.has_message_leases == Change::Set(true) && !now.leases_messages(), NEEDS_SHARED_LEASES),
-        ("jobOptions", asked.has_job_options == Change::Set(false) && broker.has_job_options, "QUEEN_JOB_OPTIONS keeps them on"),
+        (
+            "jobOptions",
+            asked.has_job_options == Change::Set(false) && broker.has_job_options,
+            "QUEEN_JOB_OPTIONS keeps them on",
+        ),
         ("maxSize", is_on(asked.max_size) && lacks_switch, NEEDS_SWITCH),
         ("priority", is_on(asked.priority) && lacks_switch, NEEDS_SWITCH),
         ("backoffFactor", is_on(asked.backoff.factor) && !has_backoff, NEEDS_BACKOFF),

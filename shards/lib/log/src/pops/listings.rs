@@ -69,7 +69,7 @@ impl Listings {
     pub(crate) fn note_row(&mut self, cached: Option<&QueueRow>, row: &QueueRow) {
         let is_same = |old: &QueueRow| {
             (&old.namespace, &old.task, old.options.priority) == (&row.namespace, &row.task, row.options.priority)
- && old.options.has_job_options == row.options.has_job_options
+                && old.options.has_job_options == row.options.has_job_options
         };
         if !cached.is_some_and(is_same) {
             cached.into_iter().chain([row]).for_each(|row| self.forget(row, None));

@@ -272,9 +272,12 @@ pub fn parse_configure(body: &[u8], context: impl Context) -> Result<Configure<'
             Ok(Configure {
                 queue,
                 replace,
-                preset: options.is_events.or(is_events).transpose()?.flatten().map(|is_events| {
-                    if is_events { Preset::Events } else { Preset::Jobs }
-                }),
+                preset: options
+                    .is_events
+                    .or(is_events)
+                    .transpose()?
+                    .flatten()
+                    .map(|is_events| if is_events { Preset::Events } else { Preset::Jobs }),
                 namespace: options.namespace.or(namespace).transpose()?,
                 task: options.task.or(task).transpose()?,
                 has_message_leases: options.has_message_leases.transpose()?,
