@@ -125,7 +125,7 @@ run_examples() {
     export QUEEN_URL="http://$address" REMBUS_BASE_URL="ws://$address"
     for example in examples/*.*; do
         case $example in
-        *.py) command=("$PYTHON" "$example") ;;
+        *.py) command=(env PYTHONPATH=clients/python "$PYTHON" "$example") ;;
         *.mjs) command=(node "$example") ;;
         *.rs) command=("${QUEEN_BIN%/*}/${example%.rs}") ;;
         *) continue ;;

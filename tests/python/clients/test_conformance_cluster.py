@@ -142,3 +142,16 @@ def test_each_call_ends_in_its_own_reply_or_an_error_and_no_push_is_lost_or_doub
         for load in loads:
             load.check_pushes()
             record_property(load.name, f"{load.replies.total()} replies, {len(load.pushed)} pushes, errors: {dict(load.errors)}")
+
+
+def test_a_call_with_a_partition_is_served_or_told_that_its_worker_has_to_name_it(tmp_path, database):
+    with Site(tmp_path, database, None) as site:
+        for language in LANGUAGES:
+            client = site.client(language, site.urls)
+            client.start("serve", queue=language)
+            assert client.call(queue=language, payload="ready", deadlineMs=LONG_MS) == "ready"
+            calls = [{"queue": language, "partition": str(number), "payload": number, "deadlineMs": 1000} for number in range(60)]
+            results = client.all("call", calls)
+            failures = [result for result in results if isinstance(result, Failure)]
+            assert all(result == number for number, result in enumerate(results) if result not in failures)
+            assert failures and all("its worker has to name that too" in failure.message for failure in failures), (language, failures)

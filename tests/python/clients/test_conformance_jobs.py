@@ -137,3 +137,25 @@ def test_any_route_can_be_reached_with_the_clients_errors(driven, queue):
     assert driven.failure("request", method="GET", route="x HTTP/1.1\r\nx: y").code == "invalid"
     driven.configure(queue=queue, options={"retryLimitt": 1})
     driven.await_log("retryLimitt")
+
+
+def test_with_the_preset_twenty_jobs_from_before_the_workers_start_run_at_once(driven, queue):
+    driven.configure(queue=queue, options={"preset": "jobs"})
+    driven.pushMany(queue=queue, payloads=[{"sleepMs": LONG_MS, "n": number} for number in range(20)])
+    for _ in range(20):
+        driven.start("work", queue=queue, group="workers")
+    assert sorted(payload["n"] for payload in payloads(driven.await_events("started", 20))) == list(range(20))
+    assert not driven.of("ended")
+
+
+@pytest.mark.full
+def test_with_the_preset_a_job_that_kills_its_workers_becomes_a_dead_letter(driven, drive, common_broker, queue):
+    driven.configure(queue=queue, options={"preset": "jobs"})
+    driven.push(queue=queue, payload={"exit": True})
+    for _ in range(10):
+        worker = drive(common_broker.url)
+        worker.start("work", queue=queue, leaseMs=1000)
+        worker.process.wait(LONG_MS / 1000)
+    driven.start("work", queue=queue)
+    eventually("the dead letter", lambda: driven.deadLetters(queue=queue))
+    assert not driven.of("started")

@@ -6,6 +6,7 @@ import urllib.request
 import pytest
 from command import Cli
 from conftest import TIMEOUT_S, eventually
+from kafka_applications import Reader
 from kafka_groups import Group
 from kafka_wire import GROUP, TOPIC, ok
 from timer_site import schedule
@@ -118,3 +119,13 @@ def test_a_queue_can_hash_pushes_onto_its_numbered_partitions(node):
     for results in pushed, transact(node, *both):
         assert [result.get("partition") for result in results] == [str(OF_FOOBAR), None]
     assert sorted(node.connect().values(OF_FOOBAR)[-4:]) == [b"3", b"3", b"4", b"4"]
+
+
+def test_with_the_preset_for_events_a_running_consumer_gets_every_push_and_timer(node):
+    node.configure(preset="events")
+    names = [{}, {"partition": "3"}, {"partition": "17"}, *({"partition": f"customer-{number}"} for number in range(9))]
+    with Reader(node, TOPIC) as reader:
+        assert reader.read_to_end() == [[]] * WIDTH
+        assert not any("warning" in push(node, number, **name) for number, name in enumerate(names))
+        node.call("POST", "timers", {"operations": [schedule(str(number), 1, queue=TOPIC, **name) for number, name in enumerate(names)]})
+        eventually("all records", lambda: reader.count(0.02) == 2 * len(names))

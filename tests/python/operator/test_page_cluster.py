@@ -78,7 +78,8 @@ def test_from_the_red_line_an_operator_frees_a_hung_worker_and_redrives_one_erro
 
         tab = follow_red_line(open_tab, url, role="read-write", sub="olga")
         lease = tab.sees("#queue-leases tr", f"hung{SCRIPT}").text_content()
-        assert "127.0.0.1:" in lease and "queen-3" in lease
+        (listed,) = jobs.ok("GET", "resources/queues/orders/leases")["leases"]
+        assert listed["holder"]["address"] in lease and listed["holder"]["broker"] in lease
         tab.sees("#queue-options", "leaseTime3600")
         tab.sees("#queue-errors tr", "no such customer1")
         tab.photograph("queue")

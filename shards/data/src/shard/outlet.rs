@@ -155,11 +155,21 @@ impl Sink for &ResponseSink {
     fn reply(&mut self, waiter: WaiterId, reply: Option<&[u8]>) {
         let given = match reply {
             Some(payload) => WaitResult::Replied(payload.to_vec()),
-            None => WaitResult::Refused(
-                self.release_error.borrow().clone().unwrap_or_else(|| ApiError::no_reply(NoReplyReason::Timeout)),
-            ),
+            None => WaitResult::Refused(self.release_error.borrow().clone().unwrap_or_else(|| self.timeout_of(waiter))),
         };
         self.give(waiter, given);
+    }
+}
+
+impl ResponseSink {
+    /// The error for a call whose time is over.
+    fn timeout_of(&self, waiter: WaiterId) -> ApiError {
+        let mut error = ApiError::no_reply(NoReplyReason::Timeout);
+        if self.node.cluster.is_some() && self.calls().names_partition(waiter) {
+            let hint = "The call names a partition, so in a cluster its worker has to name that too";
+            error.message = format!("{}. {hint}", error.message).into();
+        }
+        error
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Features read its parts, queue and answer operations through `ops`, and call only these methods:
 //!
-//! - Basics: `draw` `encrypts` `finish` `is_store_shared` `new_id` `new_version` `now_us` `spawn` `start_feature_job` `tell`
+//! - Basics: `draw` `encrypts` `finish` `is_store_shared` `job_options` `new_id` `new_version` `now_us` `spawn` `start_feature_job` `tell`
 //! - Finding rows: `confirm_*` `resolve_*` `create_queue` `is_absent` `need*` `read_own` `refresh_once` `reread_partition`
 //!   `await_new_partitions`
 //! - Rights: `check_acked_queues` `check_leased` `require_queues`
@@ -11,8 +11,8 @@
 //!   `read_log_end` `refuse_batch` `segment_to_append` `wait_for_segment` `yield_to_other_brokers`
 //! - Groups: `evaluate_*` `follow_facades` `note_members` `read_page` `register_group` `set_availability` `yield_to_kafka`
 //! - Acks: `cursor_of` `cursor_plan` `decide_acks` `letter_of*` `lock_cursor` `renew_*` `retry_of` `search_acked`
-//! - Shared cursors: `await_cursor_turn` `await_moving` `await_transactions_turn` `is_closed` `is_open` `is_trimmed` `join_*` `ledger`
-//!   `note_claimable` `removed_from`
+//! - Shared cursors: `await_cursor_turn` `await_moving` `await_transactions_turn` `encode_spans` `is_closed` `is_open` `is_trimmed` `join_*` `ledger`
+//!   `note_claimable` `pass_turn` `removed_from` `retries_in_turn`
 //! - Outcomes: `appended` `append_failed` `continue_with_new_timeout` `cursor_written` `fail*` `forget_partitions` `forget_queue`
 //!   `group_changed` `keys_written` `next_event` `put_queue` `read_clock` `starts_changed` `write_lost`
 
@@ -34,11 +34,12 @@ use crate::{
     ops::{Deadlines, Jobs, StoreClock, Waitlists},
     peers::{DeferredEnds, RecentStarts, Refresh},
     picker::DecodedSpans,
-    pops::{Herd, LateAcks, Leases, Listings, MovingCursors, Renewals, Shelving},
+    pops::{Herd, LateAcks, Leases, Listings, MovingCursors, Renewals},
     reads::{AnswerRoom, ReadAhead},
     reports::Reports,
     rows::{Cache, Doomed, Losses, RowMemory, Table},
     topics::Topics,
+    writes::Shelving,
     writes::{Class, Commits, Pacing, Turns, clients_rows},
 };
 

@@ -12,7 +12,11 @@ const HOLDER: Kind = shape(
     "LeaseHolder",
     "The client that has taken a lease.",
     &[
-        always("broker", Text, "The id of the broker that has granted it."),
+        always(
+            "broker",
+            Text,
+            "The id of the broker that has granted it. That may be the queue's home, and not the one that the holder is connected to.",
+        ),
         always("protocol", Word(&["http", "kafka", "rembus"]), "What the client speaks."),
         always("address", OrNull(&Text), "The peer of its connection, which may be a proxy. Null on a Unix socket."),
         always("user", OrNull(&Text), "Its user or the subject of its token, if it has one."),

@@ -132,6 +132,12 @@ impl CallMeters {
         }
     }
 
+    /// Whether the call of a waiter is for another partition than the default one.
+    pub(crate) fn names_partition(&self, waiter: WaiterId) -> bool {
+        let table = self.table.borrow();
+        table.open.get(waiter.0 as usize).and_then(Option::as_ref).is_some_and(|call| call.partition.is_some())
+    }
+
     /// Counts the call of a waiter, if it has one.
     #[inline]
     pub(crate) fn end(&self, waiter: WaiterId, end: impl FnOnce() -> CallEnd) {

@@ -3,7 +3,7 @@
 use queen_model::timer::TimerMode;
 
 use super::Log;
-use crate::pops::Shelving;
+use crate::writes::Shelving;
 
 impl<T: Copy> Log<T> {
     /// Sets the size in bytes from which the store writes a batch's bodies while it commits the batch before, and lets

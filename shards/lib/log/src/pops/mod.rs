@@ -39,7 +39,6 @@ pub(crate) use self::{
     shared::{
         ack::SharedAcks,
         cached::CachedSpans,
-        retries::Shelving,
         write::{Joiner, SharedWrite},
     },
 };
