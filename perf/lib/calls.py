@@ -1,4 +1,4 @@
-"""Request and reply through client libraries. A program for each language is both the worker and the caller."""
+"""Calls and pushes through client libraries. A program for each language is both the worker and the caller."""
 
 # Most modules here have no types.
 # mypy: allow-untyped-calls
@@ -19,6 +19,7 @@ PAYLOAD_BYTES = 128
 END_MAX_S = 60
 # The peer's client, and what ours depends on. Ours is imported from the checkout.
 PYTHON_PACKAGES = ("nats-py==2.17.0", "httptools==0.9.0", "msgspec==0.23.0")
+NODE_PACKAGE = "@nats-io/transport-node@3.5.0"
 
 
 def python_program(name: str = "calls.py") -> list[str]:
@@ -31,29 +32,47 @@ def rust_program(given: str | None) -> list[str]:
     if given:
         return [str(pathlib.Path(given).resolve())]
     target = target_dir() / "peers" / "calls-rust"
-    command = ["cargo", "build", "--release", "--target-dir", str(target)]
-    try:
-        subprocess.run(command, cwd=ROOT / "perf" / "calls", check=True)
-    except (OSError, subprocess.CalledProcessError) as error:
-        raise Failed(f"perf/calls could not be built: {error}") from error
+    build(["cargo", "build", "--release", "--target-dir", str(target)], "perf/calls")
     return [str(target / "release" / "calls")]
 
 
-def call(program: list[str], server: Process, url: str, in_flight: int, seconds: float, cpu: int | None) -> dict[str, object]:
-    """Runs a worker and a caller, both on `cpu` if it is given, and returns the measurement."""
+def typescript_program() -> list[str]:
+    target = target_dir() / "peers" / "calls-node"
+    if not (target / "node_modules").exists():
+        build(["npm", "install", "--silent", "--prefix", str(target), NODE_PACKAGE], "perf/lib/clients")
+    return ["env", f"NODE_PATH={target}/node_modules", "node", f"{ROOT}/perf/lib/clients/calls.mjs"]
+
+
+def go_program() -> list[str]:
+    program = str(target_dir() / "peers" / "calls-go")
+    build(["go", "build", "-o", program], "perf/calls-go")
+    return [program]
+
+
+def build(command: list[str], folder: str) -> None:
+    try:
+        subprocess.run(command, cwd=ROOT / folder, check=True)
+    except (OSError, subprocess.CalledProcessError) as error:
+        raise Failed(f"{folder} could not be built: {error}") from error
+
+
+def call(program: list[str], verb: str, server: Process, url: str, in_flight: int, seconds: float, cpu: int | None) -> dict[str, object]:
+    """Runs a client that does `verb`, and a worker if that is `call`. Both are on `cpu` if it is given. Returns the measurement."""
     client = [*program, "nats" if url.startswith("nats:") else "queen"]
-    with Child("the worker", [*client, "serve", url], cpu=cpu) as worker:
-        worker.wait_until(lambda: "ready" in worker.output_text().splitlines())
-        with Child("the caller", [*client, "call", url, in_flight, f"{seconds:g}", PAYLOAD_BYTES], cpu=cpu) as caller:
-            caller.wait_until(lambda: "start" in caller.output_text().splitlines())
-            cpu_before_s = server.cpu_s()
-            time.sleep(seconds)
-            with contextlib.suppress(subprocess.TimeoutExpired):
-                caller.process.wait(END_MAX_S)
-            used_s = server.cpu_s() - cpu_before_s
-            if caller.process.returncode != 0:
-                raise Failed(f"the caller of {url} has failed or hangs:\n{caller.output_text()}{worker.output_text()}")
-            result = json.loads(caller.output_text().splitlines()[-1])
+    with contextlib.ExitStack() as running:
+        workers = [running.enter_context(Child("the worker", [*client, "serve", url], cpu=cpu))] if verb == "call" else []
+        if workers:
+            workers[0].wait_until(lambda: "ready" in workers[0].output_text().splitlines())
+        caller = running.enter_context(Child("the caller", [*client, verb, url, in_flight, f"{seconds:g}", PAYLOAD_BYTES], cpu=cpu))
+        caller.wait_until(lambda: "start" in caller.output_text().splitlines())
+        cpu_before_s = server.cpu_s()
+        time.sleep(seconds)
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            caller.process.wait(END_MAX_S)
+        used_s = server.cpu_s() - cpu_before_s
+        if caller.process.returncode != 0:
+            raise Failed(f"the caller of {url} has failed or hangs:\n" + "".join(child.output_text() for child in (caller, *workers)))
+        result = json.loads(caller.output_text().splitlines()[-1])
     return {
         "rate_per_s": result["calls"] / result["seconds"],
         "interval_us": 1e6 * result["seconds"] / result["calls"],

@@ -87,6 +87,8 @@ class Contest:
     subscribers: int = 1
     # If set, the client libraries of this language make calls, instead of loadgen.
     language: str = None
+    # call, or push for durable pushes.
+    verb: str = "call"
     in_flight: int = 1
     # The shortest warm-up and measured part that the load needs, whatever the options say.
     warmup_min_s: float = 0
@@ -151,7 +153,7 @@ def by_the_verbs(pairs):
 def by_a_client(language, in_flight, rate_at_least, *limits):
     return Contest(
         f"{language}-{in_flight}",
-        f"calls of 128 bytes through one {language.title()} client, {in_flight} in flight",
+        f"calls of 128 bytes through one {language.title().replace('script', 'Script')} client, {in_flight} in flight",
         (),
         (queen(), Side("nats", "nats")),
         (Limit("interval_us", 1 / rate_at_least, "nats"), *limits),
@@ -378,6 +380,21 @@ CONTESTS = (
     by_a_client("python", 64, 1.5),
     by_a_client("rust", 1, 1.2),
     by_a_client("rust", 64, 1.5, Limit("cpu_us", 0.6, "nats")),
+    by_a_client("typescript", 1, 1),
+    by_a_client("typescript", 64, 1.5),
+    by_a_client("go", 1, 1),
+    by_a_client("go", 64, 1.2),
+    Contest(
+        "python-pushes",
+        "durable pushes of 128 bytes through one Python client, 64 in flight",
+        (),
+        (Side("queen", "queen", store="sqlite"), Side("jetstream", "nats", store="jetstream")),
+        (Limit("interval_us", 1 / 1.5, "jetstream"),),
+        (PINNED,),
+        language="python",
+        verb="push",
+        in_flight=64,
+    ),
     Contest(
         "push",
         "push of one message of 256 bytes, 16 connections",

@@ -125,7 +125,7 @@ class Turns:
                 return flood(side.server, server.port, server.cpu_s, contest.publications, contest.subscribers)
             if contest.language:
                 program, cpu = self.tools.clients[contest.language], LOAD_CPU if placement == PINNED else None
-                return call(program, server, url(side, server), contest.in_flight, self.timing.measured_s, cpu)
+                return call(program, contest.verb, server, url(side, server), contest.in_flight, self.timing.measured_s, cpu)
             if side.script:
                 return self.run_wrk(server, placement, side.script)
             if contest.parked:

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Request and reply through the Python clients of Queen and NATS, on asyncio's own event loop.
+"""Calls and durable pushes through the Python clients of Queen and NATS, on asyncio's own event loop.
 
 usage: calls.py queen|nats serve URL
-       calls.py queen|nats call URL IN_FLIGHT SECONDS PAYLOAD_BYTES
+       calls.py queen|nats call|push URL IN_FLIGHT SECONDS PAYLOAD_BYTES
 
 It needs `pip install clients/python nats-py`. Queen's payload is a JSON string, and that of NATS is bytes.
 """
@@ -88,12 +88,29 @@ async def call(peer: str, url: str, in_flight: int, seconds: float, payload_byte
             await measure(at_nats, in_flight, seconds, payload_bytes)
 
 
+async def push(peer: str, url: str, in_flight: int, seconds: float, payload_bytes: int) -> None:
+    async def at_queen(text: str) -> bool:
+        return bool(await client.push(QUEUE, text))
+
+    async def at_nats(text: str) -> bool:
+        return (await stream.publish(QUEUE, text.encode(), TIMEOUT_S)).seq > 0
+
+    if peer == "queen":
+        async with Client(url, timeout=TIMEOUT_S) as client:
+            await measure(at_queen, in_flight, seconds, payload_bytes)
+    else:
+        async with await nats.connect(url) as connection:
+            stream = connection.jetstream()
+            await stream.add_stream(name=QUEUE, subjects=[QUEUE])
+            await measure(at_nats, in_flight, seconds, payload_bytes)
+
+
 def main() -> None:
     match sys.argv[1:]:
         case ["queen" | "nats" as peer, "serve", url]:
             asyncio.run(serve(peer, url))
-        case ["queen" | "nats" as peer, "call", url, in_flight, seconds, payload_bytes]:
-            asyncio.run(call(peer, url, int(in_flight), float(seconds), int(payload_bytes)))
+        case ["queen" | "nats" as peer, "call" | "push" as verb, url, in_flight, seconds, payload_bytes]:
+            asyncio.run((call if verb == "call" else push)(peer, url, int(in_flight), float(seconds), int(payload_bytes)))
         case _:
             sys.exit(__doc__)
 

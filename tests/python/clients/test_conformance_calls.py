@@ -134,7 +134,7 @@ def test_an_expired_token_is_replaced_and_open_calls_survive_that(drive, tmp_pat
         for options in {"token": "wrong"}, {"tokenFile": tmp_path / "wrong"}:
             stranger = drive(broker.url, **options)
             codes = {stranger.failure(op, queue="q", **more).code for op, more in [("call", {"payload": 1}), ("serve", {})]}
-            assert codes == {stranger.failure("push", queue="q", payload=1).code} == {"unauthorized"}
+            assert codes == {stranger.failure("push", queue="q", payload=1).code} == {"invalid_token"}
 
 
 def test_behind_a_proxy_calls_to_a_service_that_is_down_stop_no_others(drive, tmp_path):

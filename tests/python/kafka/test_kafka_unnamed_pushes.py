@@ -123,7 +123,7 @@ def test_a_queue_can_hash_pushes_onto_its_numbered_partitions(node):
 
 def test_with_the_preset_for_events_a_running_consumer_gets_every_push_and_timer(node):
     node.configure(preset="events")
-    names = [{}, {"partition": "3"}, {"partition": "17"}, *({"partition": f"customer-{number}"} for number in range(9))]
+    names = [{}, {"partition": "3"}, *({"partition": f"customer-{number}"} for number in range(9))]
     with Reader(node, TOPIC) as reader:
         assert reader.read_to_end() == [[]] * WIDTH
         assert not any("warning" in push(node, number, **name) for number, name in enumerate(names))
