@@ -1,6 +1,7 @@
 //! A broker's address, and an HTTP connection to it that reads while it writes.
 
 use std::{
+    collections::VecDeque,
     future::poll_fn,
     io,
     mem::MaybeUninit,
@@ -25,6 +26,7 @@ use crate::{
     response::Decoder,
     rustls::{ClientConfig, RootCertStore, crypto, pki_types::ServerName},
     silence::Pulse,
+    token::Token,
 };
 
 /// Well below the 75 s after which a broker closes an idle connection, so that no request meets that close.
@@ -70,12 +72,13 @@ pub(crate) struct Endpoint {
     pub url: String,
     pub pulse: Pulse,
     address: Address,
-    /// What a request's head has between the method and the route, and between the route and the body's length.
+    token: Arc<Token>,
+    /// What a request's head has between the method and the path, and between the path and the token.
     head: [String; 2],
 }
 
 impl Endpoint {
-    pub fn new(url: &str, config: &Config) -> Result<Self> {
+    pub fn new(url: &str, config: &Config, token: Arc<Token>) -> Result<Self> {
         let invalid =
             || Error::invalid_input(format!("{url:?} is not http://host:port, https://host:port or unix:///path"));
         let is_plain = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic());
@@ -98,15 +101,8 @@ impl Endpoint {
             }
             _ => return Err(invalid()),
         };
-        let token = match &config.token {
-            Some(token) if is_plain(token) => format!("authorization: Bearer {token}\r\n"),
-            Some(_) => {
-                return Err(Error::invalid_input("the token is empty, or has a character that is not visible ASCII"));
-            }
-            None => String::new(),
-        };
-        let head = [format!(" {prefix}/api/v1/"), format!(" HTTP/1.1\r\nhost: {authority}\r\n{token}content-length: ")];
-        Ok(Self { url: url.to_owned(), pulse: Pulse::default(), address, head })
+        let head = [format!(" {prefix}"), format!(" HTTP/1.1\r\nhost: {authority}\r\n")];
+        Ok(Self { url: url.to_owned(), pulse: Pulse::default(), address, token, head })
     }
 
     pub async fn connect(self: &Arc<Self>) -> io::Result<Connection> {
@@ -122,8 +118,8 @@ impl Endpoint {
             #[cfg(unix)]
             Address::Unix(path) => Box::new(tokio::net::UnixStream::connect(path).await?),
         };
-        let (endpoint, decoder) = (Arc::clone(self), Decoder::default());
-        Ok(Connection { endpoint, decoder, stream, out: Vec::new(), written: 0, heard_at: Instant::now() })
+        let (endpoint, (decoder, out, token_versions)) = (Arc::clone(self), Default::default());
+        Ok(Connection { endpoint, decoder, stream, out, token_versions, written: 0, heard_at: Instant::now() })
     }
 }
 
@@ -145,18 +141,21 @@ pub(crate) struct Connection {
     pub decoder: Decoder,
     stream: Box<dyn Stream>,
     out: Vec<u8>,
+    /// That of each request whose response has not ended.
+    token_versions: VecDeque<u64>,
     written: usize,
     heard_at: Instant,
 }
 
 impl Connection {
-    /// Queues a request, which `poll_input` writes. It is a GET if it has no body.
-    pub fn send(&mut self, route: &str, body: &[u8]) {
+    /// Queues a request, which `poll_input` writes. The route lies below `/api/v1/` unless it begins with a slash.
+    pub fn send(&mut self, method: &str, route: &str, body: &[u8]) {
         let [before, after] = &self.endpoint.head;
-        for part in [if body.is_empty() { "GET" } else { "POST" }, before, route] {
+        for part in [method, before, if route.starts_with('/') { "" } else { "/api/v1/" }, route, after] {
             self.out.extend_from_slice(part.as_bytes());
         }
-        append(&mut self.out, after, body.len());
+        self.token_versions.push_back(self.endpoint.token.append_to(&mut self.out));
+        append(&mut self.out, "content-length: ", body.len());
         self.out.extend_from_slice(b"\r\n\r\n");
         self.out.extend_from_slice(body);
     }
@@ -229,7 +228,12 @@ impl Connection {
     /// Takes the body of a complete response, or its error.
     pub fn finish(&mut self) -> Result<Bytes> {
         let body = self.take(self.decoder.body.len());
-        if self.decoder.head.status < 300 { Ok(body) } else { Err(Error::of_response(&self.decoder.head, &body)) }
+        let token_version = self.token_versions.pop_front().unwrap_or_default();
+        if self.decoder.head.status >= 300 {
+            return Err(Error { token_version, ..Error::of_response(&self.decoder.head, &body) });
+        }
+        self.endpoint.token.note_success();
+        Ok(body)
     }
 
     /// Waits for the whole of the next response.

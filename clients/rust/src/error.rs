@@ -16,7 +16,8 @@ use crate::response::Head;
 /// | `bad_response` | The response is not a broker's, such as a proxy's error page |
 /// | `bad_payload` | A reply or a message does not have the type that was asked for |
 /// | `lease_lost` | The lease of a message had ended before its ack |
-/// | `closed` | The runtime of the client's first call has shut down |
+/// | `token_unavailable` | The token's function has failed, or has no valid token any more. Workers keep trying |
+/// | `closed` | The client was closed, or the runtime of its first call has shut down |
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Error {
@@ -36,11 +37,13 @@ pub struct Error {
     pub(crate) is_transient: bool,
     /// Whether a request that the broker could not forward has certainly not arrived.
     pub(crate) is_not_sent: bool,
+    /// With a 401: which token was refused.
+    pub(crate) token_version: u64,
 }
 
 impl Error {
     pub(crate) fn new(code: &str, message: impl fmt::Display) -> Self {
-        let is_transient = matches!(code, "unreachable" | "connection_lost" | "timeout");
+        let is_transient = matches!(code, "unreachable" | "connection_lost" | "timeout" | "token_unavailable");
         Self {
             code: code.to_owned(),
             message: message.to_string(),
@@ -50,6 +53,7 @@ impl Error {
             worker_error: None,
             is_transient,
             is_not_sent: false,
+            token_version: 0,
         }
     }
 
@@ -65,18 +69,23 @@ impl Error {
         Self::new("timeout", "the broker did not respond in time")
     }
 
+    pub(crate) fn closed() -> Self {
+        Self::new("closed", "the client is closed, or its runtime has shut down")
+    }
+
     pub(crate) fn busy() -> Self {
         Self::new("unreachable", "no connection to a broker was available in time")
     }
 
     /// Whether the broker has done nothing, and may do it later.
     pub(crate) fn is_unserved(&self) -> bool {
-        self.is_not_sent || matches!(&*self.code, "overloaded" | "ephemeral_unavailable" | "auth_unavailable")
+        self.is_not_sent
+            || matches!(&*self.code, "overloaded" | "ephemeral_unavailable" | "auth_unavailable" | "token_unavailable")
     }
 
-    /// Whether the broker works, and another one has failed it. The client's next broker might be that one.
+    /// Whether the broker works, and something else has failed it. That might be the client's next broker.
     pub(crate) fn is_about_owner(&self) -> bool {
-        matches!(&*self.code, "ephemeral_forward_failed" | "owner_moved")
+        matches!(&*self.code, "ephemeral_forward_failed" | "owner_moved" | "token_unavailable")
     }
 
     pub(crate) fn of_response(head: &Head, body: &[u8]) -> Self {
@@ -162,6 +171,7 @@ impl From<Outcome> for Error {
             worker_error: outcome.worker_error,
             is_transient: outcome.status >= 500 || outcome.status == 408,
             is_not_sent: outcome.not_sent,
+            token_version: 0,
         }
     }
 }

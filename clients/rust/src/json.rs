@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, PushEphemeral, Result};
+use crate::{Error, Result};
 
 /// Appends a prefix and the JSON of a name or a number.
 pub(crate) fn append(out: &mut Vec<u8>, prefix: &str, value: impl Serialize) {
@@ -26,24 +26,42 @@ pub(crate) fn append_payload(out: &mut Vec<u8>, prefix: &str, payload: impl Seri
 }
 
 /// Appends the member `headers` behind another, if there are any.
-pub(crate) fn append_headers(out: &mut Vec<u8>, headers: Option<&[(&str, &str)]>) {
-    if let Some(headers @ [_, ..]) = headers {
-        for (index, (name, value)) in headers.iter().enumerate() {
-            append(out, if index == 0 { r#","headers":{"# } else { "," }, name);
-            append(out, ":", value);
-        }
+pub(crate) fn append_headers<'a>(out: &mut Vec<u8>, headers: impl Iterator<Item = (&'a str, &'a str)>) {
+    let start = out.len();
+    for (name, value) in headers {
+        append(out, if out.len() == start { r#","headers":{"# } else { "," }, name);
+        append(out, ":", value);
+    }
+    if out.len() > start {
         out.push(b'}');
     }
 }
 
-/// The body of an ephemeral push, which is also a part of an exchange.
-pub(crate) fn ephemeral_push(options: PushEphemeral<'_>, payload: impl Serialize) -> Result<Vec<u8>> {
+/// The body of an ephemeral push, which is also a part of an exchange. `headers` is what `append_headers` has written.
+pub(crate) fn ephemeral_push(
+    queue: &str,
+    partition: Option<&str>,
+    payload: impl Serialize,
+    headers: &[u8],
+) -> Result<Vec<u8>> {
     let mut push = Vec::with_capacity(256);
-    append_queue(&mut push, "{", options.queue, options.partition);
+    append_queue(&mut push, "{", queue, partition);
     append_payload(&mut push, r#","messages":[{"payload":"#, payload, "")?;
-    append_headers(&mut push, options.headers);
+    push.extend_from_slice(headers);
     push.extend_from_slice(b"}]}");
     Ok(push)
+}
+
+/// Puts commas between values that are JSON already.
+pub(crate) fn joined(prefix: &str, values: &[impl AsRef<[u8]>], suffix: &str) -> Vec<u8> {
+    let mut out = Vec::from(prefix);
+    for value in values {
+        out.extend_from_slice(value.as_ref());
+        out.push(b',');
+    }
+    out.pop_if(|last| *last == b',');
+    out.extend_from_slice(suffix.as_bytes());
+    out
 }
 
 pub(crate) fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T> {

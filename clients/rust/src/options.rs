@@ -1,19 +1,26 @@
 //! The options of a client, and of each operation.
 
-use std::{sync::Arc, time::Duration};
+use std::{fmt::Display, sync::Arc, time::Duration};
 
-use crate::rustls::ClientConfig;
+use futures_util::{FutureExt, TryFutureExt};
+
+use crate::{rustls::ClientConfig, token::TokenSource};
+
+pub(crate) type HeadersHook = Arc<dyn Fn() -> Vec<(String, String)> + Send + Sync>;
+pub(crate) type BrokerHook = Arc<dyn Fn(&str, &str) + Send + Sync>;
 
 /// Where a client connects, and as whom.
 #[derive(Clone)]
 #[must_use]
 pub struct Config {
     pub(crate) urls: Vec<String>,
-    pub(crate) token: Option<String>,
+    pub(crate) token: Option<TokenSource>,
     pub(crate) tls: Option<Arc<ClientConfig>>,
     pub(crate) timeout: Duration,
     pub(crate) deadline: Option<Duration>,
     pub(crate) spread: bool,
+    pub(crate) headers: Option<HeadersHook>,
+    pub(crate) on_broker_change: Option<BrokerHook>,
 }
 
 impl Config {
@@ -26,6 +33,8 @@ impl Config {
             timeout: Duration::from_secs(30),
             deadline: None,
             spread: false,
+            headers: None,
+            on_broker_change: None,
         }
     }
 
@@ -36,7 +45,35 @@ impl Config {
 
     /// The bearer token of every request.
     pub fn token(self, token: impl Into<String>) -> Self {
-        Self { token: Some(token.into()), ..self }
+        Self { token: Some(TokenSource::Fixed(token.into())), ..self }
+    }
+
+    /// In place of a fixed token: a function that is asked before the first request, and again after a 401. Open calls
+    /// survive the change if the new token has the same subject and roles.
+    pub fn token_with<F, E>(self, token: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<String, E>> + Send + 'static,
+        E: Display,
+    {
+        let function = move || token().map_err(|error| error.to_string()).boxed();
+        Self { token: Some(TokenSource::Function(Arc::new(function))), ..self }
+    }
+
+    /// A function that returns headers for each call and each pushed message, such as those of a trace. It runs in the
+    /// task that sends them, and the message's own headers take precedence.
+    pub fn headers<H, N, V>(self, headers: impl Fn() -> H + Send + Sync + 'static) -> Self
+    where
+        H: IntoIterator<Item = (N, V)>,
+        N: Into<String>,
+        V: Into<String>,
+    {
+        let hook = move || headers().into_iter().map(|(name, value)| (name.into(), value.into())).collect();
+        Self { headers: Some(Arc::new(hook)), ..self }
+    }
+
+    /// A function that gets the old and the new URL whenever the client moves to another broker. It must not block.
+    pub fn on_broker_change(self, on_change: impl Fn(&str, &str) + Send + Sync + 'static) -> Self {
+        Self { on_broker_change: Some(Arc::new(on_change)), ..self }
     }
 
     /// For a private CA or a client certificate. By default, `https` trusts the system's CAs, or `SSL_CERT_FILE`.
@@ -118,6 +155,26 @@ options! {
         headers: &'a [(&'a str, &'a str)],
         /// The id by which the partition drops duplicates; a new UUID by default.
         transaction_id: &'a str,
+        /// How long a timer holds the message back, up to 90 days.
+        delay: Duration,
+    }
+    Schedule for schedule {
+        /// The message's partition, instead of `Default`.
+        partition: &'a str,
+        /// The message's headers, as names and values.
+        headers: &'a [(&'a str, &'a str)],
+    }
+    DeadLetters for dead_letters {
+        /// Lists only this consumer group's.
+        group: &'a str,
+        /// The most to return; 100 by default, and up to 1,000.
+        limit: usize,
+    }
+    Redrive for redrive {
+        /// Takes only this consumer group's, and no other group gets them again.
+        group: &'a str,
+        /// Takes only those with these [ids](crate::DeadLetter::id).
+        ids: &'a [&'a str],
     }
     Pop for pop {
         /// The consumer group. A new one begins at the oldest message.
@@ -138,6 +195,8 @@ options! {
         concurrency: usize,
         /// How long the message of a dead worker stays leased, rounded up to seconds; 30 s by default.
         lease: Duration,
+        /// The time after which a handler is dropped and its message fails; none by default.
+        time_limit: Duration,
     }
     PushEphemeral for push_ephemeral {
         /// The message's partition, instead of `Default`.

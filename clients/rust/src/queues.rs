@@ -1,54 +1,17 @@
-//! Push, pop and ack, on both kinds of queues.
+//! Pop and ack on both kinds of queues, and the push to an ephemeral one.
 
-use std::{
-    collections::{BTreeMap, HashSet},
-    fmt::Display,
-    sync::{Mutex, PoisonError},
-    time::{Duration, SystemTime},
-};
+use std::{fmt::Display, time::Duration};
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use ring::rand::{SecureRandom, SystemRandom};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json, value::RawValue};
 
 use crate::{
-    Client, Error, Pop, PopEphemeral, Push, PushEphemeral, Result,
+    Client, Error, Message, Pop, PopEphemeral, PushEphemeral, Result,
     brokers::{Request, Retry, WAIT_MAX},
-    json::{append, append_headers, append_payload, append_queue, ephemeral_push, parse},
+    json::{ephemeral_push, parse},
+    message::{Lease, text_headers},
 };
-
-/// A popped message, of either kind of queue.
-#[derive(Clone, Debug)]
-pub struct Message {
-    /// The transaction id of a durable message, or the id of an ephemeral one.
-    pub id: String,
-    /// Its queue.
-    pub queue: String,
-    /// Its partition.
-    pub partition: String,
-    /// Its headers that are text.
-    pub headers: BTreeMap<String, String>,
-    /// How often it was delivered, this time included.
-    pub attempts: u32,
-    payload: Box<RawValue>,
-    group: Option<String>,
-    /// Only a durable message has one.
-    lease: Option<Lease>,
-}
-
-#[derive(Clone, Debug)]
-struct Lease {
-    id: String,
-    partition_id: String,
-}
-
-impl Message {
-    /// Parses the payload. Fails with `bad_payload` if it is no `T`.
-    pub fn payload<'a, T: Deserialize<'a>>(&'a self) -> Result<T> {
-        serde_json::from_str(self.payload.get()).map_err(|error| Error::new("bad_payload", error))
-    }
-}
 
 #[derive(Deserialize)]
 struct Popped {
@@ -71,55 +34,7 @@ struct Delivery {
     headers: Value,
 }
 
-/// The queues for which the warning of a push has been logged.
-#[derive(Default)]
-pub(crate) struct WarnedQueues(Mutex<HashSet<String>>);
-
-impl WarnedQueues {
-    /// Beyond this many, all are forgotten.
-    const MAX: usize = 1000;
-
-    /// Returns whether the queue is new.
-    fn insert(&self, queue: &str) -> bool {
-        let mut queues = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if queues.contains(queue) {
-            return false;
-        }
-        if queues.len() >= Self::MAX {
-            queues.clear();
-        }
-        queues.insert(queue.to_owned())
-    }
-}
-
 impl Client {
-    /// Stores a message in a durable queue or the broker's spool, and returns its transaction id. Retries carry the
-    /// same id, so they store it once unless the queue has `dedupWindowSeconds` 0.
-    ///
-    /// # Errors
-    /// After `timeout`, `connection_lost` or a 5xx, it may be stored. To push again safely then, choose the id
-    /// yourself.
-    pub async fn push<'a>(&self, queue: impl Into<Push<'a>>, payload: &(impl Serialize + ?Sized)) -> Result<String> {
-        let options = queue.into();
-        if options.transaction_id == Some("") {
-            return Err(Error::invalid_input("the transaction id is empty"));
-        }
-        let id = options.transaction_id.map_or_else(uuid_v7, str::to_owned);
-        let mut body = Vec::new();
-        append_queue(&mut body, r#"{"items":[{"#, options.queue, options.partition);
-        append(&mut body, r#","transactionId":"#, &id);
-        append_headers(&mut body, options.headers);
-        append_payload(&mut body, r#","payload":"#, payload, "}]}")?;
-        let result = &self.post("push", &body, None).await?[0];
-        if let Some(warning) = result["warning"].as_str().filter(|_| self.warned_queues.insert(options.queue)) {
-            tracing::warn!(queue = options.queue, "a push is stored, but {warning}");
-        }
-        match result["status"].as_str() {
-            Some("queued" | "duplicate" | "buffered") => Ok(id),
-            _ => Err(Error::new(result["code"].as_str().unwrap_or("bad_response"), format!("not stored: {result}"))),
-        }
-    }
-
     /// Leases messages of one partition of a durable queue. They come back unless they get an [`ack`](Self::ack) in
     /// time.
     pub async fn pop<'a>(&self, queue: impl Into<Pop<'a>>) -> Result<Vec<Message>> {
@@ -143,7 +58,9 @@ impl Client {
         payload: &(impl Serialize + ?Sized),
     ) -> Result<()> {
         let options = queue.into();
-        let body = ephemeral_push(options, payload)?;
+        let mut headers = Vec::new();
+        self.append_headers(&mut headers, options.headers);
+        let body = ephemeral_push(options.queue, options.partition, payload, &headers)?;
         self.brokers.send(Request { route: "ephemeral/push", body: &body, ..Request::default() }).await.map(drop)
     }
 
@@ -173,7 +90,7 @@ impl Client {
             attempts: delivery.attempts,
             payload: delivery.payload,
             group: options.group.map(str::to_owned),
-            lease: delivery.lease_id.zip(delivery.partition_id).map(|(id, partition_id)| Lease { id, partition_id }),
+            lease: delivery.lease_id.zip(delivery.partition_id).map(Lease::new),
         };
         Ok(deliveries.into_iter().map(message).collect())
     }
@@ -204,10 +121,12 @@ impl Client {
         if let Some(lease) = &message.lease {
             let body = json!({
                 "transactionId": id, "partitionId": lease.partition_id, "leaseId": lease.id, "group": group,
-                "status": status, "error": error,
+                "status": status, "error": error.map(|text| text.replace('\0', "?")),
                 "retryAfterMs": delay.map(|delay| delay.as_millis().min(i64::MAX as u128) as u64),
             });
-            return check_lease(&self.post("ack", body.to_string().as_bytes(), None).await?[0]);
+            check_lease(&self.post("ack", body.to_string().as_bytes(), None).await?[0])?;
+            message.note_settled();
+            return Ok(());
         }
         if delay.is_some() {
             return Err(Error::invalid_input("an ephemeral message cannot be delayed"));
@@ -232,7 +151,7 @@ impl Client {
     }
 
     /// Sends a request that is safe to repeat.
-    async fn post(&self, route: &str, body: &[u8], timeout: Option<Duration>) -> Result<Value> {
+    pub(crate) async fn post(&self, route: &str, body: &[u8], timeout: Option<Duration>) -> Result<Value> {
         parse(
             &self.brokers.send(Request { route, body, retry: Retry::Transient, timeout, ..Request::default() }).await?,
         )
@@ -244,31 +163,14 @@ fn check_lease(result: &Value) -> Result<()> {
     if result["success"] == true { Ok(()) } else { Err(Error::new("lease_lost", cause)) }
 }
 
-/// Headers come as an object, or as a list from a queue with `"kafkaPayload":"plain"`.
-fn text_headers(headers: &Value) -> BTreeMap<String, String> {
-    let members = headers.as_object().into_iter().flatten().map(|(name, value)| (Some(name.as_str()), value));
-    let items = headers.as_array().into_iter().flatten().map(|header| (header["key"].as_str(), &header["value"]));
-    members.chain(items).filter_map(|(name, value)| Some((name?.to_owned(), value.as_str()?.to_owned()))).collect()
-}
-
-fn encoded(name: &str) -> impl Display {
+pub(crate) fn encoded(name: &str) -> impl Display {
     utf8_percent_encode(name, NON_ALPHANUMERIC)
 }
 
-fn optional(prefix: &str, value: Option<impl Display>) -> String {
+pub(crate) fn optional(prefix: &str, value: Option<impl Display>) -> String {
     value.map(|value| format!("{prefix}{value}")).unwrap_or_default()
 }
 
 pub(crate) fn whole_seconds(lease: Duration) -> u64 {
     lease.as_millis().div_ceil(1000).clamp(1, i32::MAX as u128) as u64
-}
-
-/// The broker deduplicates such ids without reading its store, because they begin with their time.
-fn uuid_v7() -> String {
-    let mut random = [0; 16];
-    SystemRandom::new().fill(&mut random).expect("the system has random numbers");
-    let now_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
-    let bits = now_ms << 80 | 0x7000_8000_0000_0000_0000 | u128::from_ne_bytes(random) & 0x0fff_3fff_ffff_ffff_ffff;
-    let hex = format!("{bits:032x}");
-    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
 }

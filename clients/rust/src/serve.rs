@@ -24,7 +24,7 @@ use tokio::{
 use tracing::warn;
 
 use crate::{
-    Client, Error, PushEphemeral, Result, Serve, WorkerError,
+    Client, Error, Result, Serve, WorkerError,
     brokers::{self, BATCH_BYTES_MAX, Retry},
     error::Outcome,
     json::{append, append_queue, ephemeral_push, parse},
@@ -34,7 +34,7 @@ use crate::{
 /// How long handlers that never suspend run before their replies are sent.
 const SLICE: Duration = Duration::from_millis(5);
 
-/// Of calls with a deadline, a pop takes only as many as can start within this time.
+/// A pop takes only as many calls as can start within this time, judged by the last batch. The first takes one.
 const START_MAX: Duration = Duration::from_millis(20);
 
 const REPLY_REFUSED: &str = "reply_refused";
@@ -120,9 +120,18 @@ impl Client {
         R: Serialize,
         F: Future<Output = Result<R, WorkerError>>,
     {
-        let (options, handler, unstarted) = (queue.into(), &handler, &AtomicUsize::new(0));
+        self.run_worker(self.answer_calls(queue.into(), handler)).await
+    }
+
+    async fn answer_calls<T, R, F>(&self, options: Serve<'_>, handler: impl Fn(Request<T>) -> F) -> Result<()>
+    where
+        T: DeserializeOwned,
+        R: Serialize,
+        F: Future<Output = Result<R, WorkerError>>,
+    {
+        let (handler, unstarted) = (&handler, &AtomicUsize::new(0));
         let concurrency = check_concurrency(options.concurrency.unwrap_or(64))?;
-        let batch_max = &AtomicUsize::new(concurrency);
+        let batch_max = &AtomicUsize::new(1);
         let (mut running, mut replies) = (FuturesUnordered::new(), VecDeque::new());
         // Replies go with the next pop. While that waits, they take a second connection.
         let (mut popping, mut pushing) = (pin!(Fuse::terminated()), pin!(Fuse::terminated()));
@@ -169,7 +178,7 @@ impl Client {
                                 let request = request.map(|payload| Request { payload, headers, deadline });
                                 running.push(async move {
                                     if unstarted.fetch_sub(1, Relaxed) == 1 {
-                                        fit_batch(batch_max, batch, deadline.map(|_| now.elapsed()));
+                                        fit_batch(batch_max, batch, now.elapsed());
                                     }
                                     answer(options.queue, handler, request, reply_to).await
                                 });
@@ -200,17 +209,18 @@ impl Client {
         // A repeated reply could answer the next request of a caller that reuses its inbox.
         let retry = if replies.is_empty() { Retry::Never } else { Retry::NoEffect };
         let (body, wait) = (exchange_body(&replies, pop), if pop.is_some() { POP_WAIT } else { Duration::ZERO });
-        let request =
-            brokers::Request { route: "ephemeral/exchange", body: &body, retry, wait, timeout: None, is_movable: true };
+        let (route, body) = ("ephemeral/exchange", &body);
+        let request = brokers::Request { route, body, retry, wait, is_movable: true, ..brokers::Request::default() };
         (replies, self.brokers.send(request).await)
     }
 }
 
-/// Takes the time until the last handler of a batch has started, if its call has a deadline.
-fn fit_batch(batch_max: &AtomicUsize, batch: usize, start: Option<Duration>) {
-    match start.filter(|&start| start > START_MAX) {
-        Some(start) => batch_max.store(((batch as f64 * START_MAX.div_duration_f64(start)) as usize).max(1), Relaxed),
-        None => drop(batch_max.fetch_max(2 * batch, Relaxed)),
+/// Takes the time until the last handler of a batch has started.
+fn fit_batch(batch_max: &AtomicUsize, batch: usize, start: Duration) {
+    if start > START_MAX {
+        batch_max.store(((batch as f64 * START_MAX.div_duration_f64(start)) as usize).max(1), Relaxed);
+    } else {
+        batch_max.fetch_max(2 * batch, Relaxed);
     }
 }
 
@@ -234,7 +244,7 @@ async fn answer<T, R: Serialize, F: Future<Output = Result<R, WorkerError>>>(
             error
         });
     let inbox = inbox?;
-    Some(match result.map(|reply| ephemeral_push(PushEphemeral::new(&inbox), reply)) {
+    Some(match result.map(|reply| ephemeral_push(&inbox, None, reply, &[])) {
         Ok(Ok(push)) => Reply { push, inbox: Some(inbox), goes_alone: false },
         Ok(Err(error)) => {
             warn!(queue, %error, "a reply is not JSON");

@@ -4,7 +4,7 @@
 //! next. Through an HTTP proxy, a link carries one batch at a time.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     mem::take,
     ops::Range,
     sync::Arc,
@@ -59,8 +59,15 @@ pub(super) struct Link {
 
 impl Link {
     pub async fn open(brokers: Arc<Brokers>) -> Result<Self> {
+        if brokers.token.is_missing() {
+            brokers.token.replace(0).await?;
+        }
         let endpoint = brokers.current();
-        let (connection, can_pipeline) = probe(endpoint).await.inspect_err(|_| brokers.fail_over(endpoint))?;
+        let (connection, can_pipeline) = probe(endpoint).await.inspect_err(|error| {
+            if !brokers.token.may_cure(error) {
+                brokers.fail_over(endpoint);
+            }
+        })?;
         let (open, batches) = Default::default();
         Ok(Self {
             brokers,
@@ -90,18 +97,23 @@ impl Link {
         self.is_current() && !self.open.is_empty()
     }
 
+    /// The queues of its open calls.
+    pub fn queues(&self) -> BTreeSet<&[u8]> {
+        self.open.values().map(OpenCall::queue).collect()
+    }
+
     fn is_current(&self) -> bool {
         !self.is_draining && Arc::ptr_eq(&self.connection.endpoint, self.brokers.current())
     }
 
-    fn is_idle(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.batches.is_empty() && self.open.is_empty()
     }
 
-    /// Queues a batch of the first calls that wait.
-    pub fn send(&mut self, backlog: &mut Backlog, now: Instant) {
+    /// Queues a batch of the first calls that wait, up to so many.
+    pub fn send(&mut self, backlog: &mut Backlog, count_max: usize, now: Instant) {
         let (mut count, mut bytes) = (0, 0);
-        for call in &backlog.calls {
+        for call in backlog.calls.iter().take(count_max) {
             if count > 0 && (call.goes_alone || backlog.calls[0].goes_alone || bytes + call.bytes() > BATCH_BYTES_MAX) {
                 break;
             }
@@ -130,7 +142,7 @@ impl Link {
         }
         self.is_exclusive = !self.can_pipeline || bytes > BATCH_BYTES_MAX;
         body.extend_from_slice(if self.is_exclusive { b"]}" } else { br#"],"pipelined":true}"# });
-        self.connection.send(ROUTE, &body);
+        self.connection.send("POST", ROUTE, &body);
         self.batches.push_back(first_id..self.next_id);
     }
 
@@ -139,12 +151,12 @@ impl Link {
         let mut body = Vec::new();
         append(&mut body, r#"{"requests":[],"pipelined":true,"cancel":"#, cancelled);
         body.push(b'}');
-        self.connection.send(ROUTE, &body);
+        self.connection.send("POST", ROUTE, &body);
         self.batches.push_back(0..0);
     }
 
     /// Ends overdue and cancelled calls, and returns whether the link is still of use.
-    pub fn sweep(&mut self, now: Instant) -> bool {
+    pub fn sweep(&mut self, now: Instant, has_token: bool) -> bool {
         for (_, call) in self.open.extract_if(.., |_, call| call.deadline + GRACE < now) {
             call.end(Err(Error::silent()));
             if !std::mem::replace(&mut self.is_draining, true) {
@@ -157,7 +169,7 @@ impl Link {
         let cancelled: Vec<_> =
             self.open.iter().filter(|(_, call)| call.caller.is_closed()).map(|(id, _)| *id).collect();
         let is_cancel_unread = self.batches.iter().skip(1).any(Range::is_empty);
-        if !self.is_exclusive && !is_cancel_unread && (!cancelled.is_empty() || self.batches.is_empty()) {
+        if has_token && !self.is_exclusive && !is_cancel_unread && (!cancelled.is_empty() || self.batches.is_empty()) {
             self.collect(&cancelled[..cancelled.len().min(CANCELS_MAX)]);
         }
         // Closing the connection cancels its calls too.
@@ -231,7 +243,7 @@ impl Link {
                 result => {
                     call.end(result);
                     backlog.woken += 1;
-                    backlog.failures = None;
+                    (backlog.failures, backlog.has_renewed) = (None, false);
                 }
             }
         }
@@ -247,6 +259,12 @@ impl Link {
 
     /// A broker pushes nothing of a batch that it refuses. A proxy's 5xx makes no such promise.
     fn handle_refusal(&mut self, ids: Range<u64>, error: Error, backlog: &mut Backlog) {
+        if self.brokers.token.may_cure(&error) {
+            // Once there is a new token, a batch or a sweep collects the earlier calls.
+            backlog.calls.extend(self.open.extract_if(ids, |_, _| true).map(|(_, call)| call));
+            backlog.refusal = Some(error);
+            return;
+        }
         let count = ids.end - ids.start;
         for (_, call) in self.open.extract_if(ids, |_, _| true) {
             match error.status {
@@ -270,7 +288,7 @@ async fn probe(endpoint: &Arc<Endpoint>) -> Result<(Connection, bool)> {
     let deadline = Instant::now() + CONNECT_TIMEOUT;
     let mut connection = connect(endpoint, deadline).await?;
     for _ in 0..2 {
-        connection.send(ROUTE, br#"{"requests":[],"pipelined":true}"#);
+        connection.send("POST", ROUTE, br#"{"requests":[],"pipelined":true}"#);
     }
     let responses = async {
         let first = connection.response().await?;

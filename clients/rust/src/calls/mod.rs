@@ -19,7 +19,7 @@ use tokio::{
 use crate::{
     Call, Client, Error, Result,
     brokers::{BATCH_BYTES_MAX, CONNECTIONS_MAX, WAIT_MAX},
-    json::{append_headers, append_payload, append_queue},
+    json::{append, append_payload, append_queue},
 };
 
 const OPEN_BYTES_MAX: usize = 64 << 20;
@@ -48,6 +48,8 @@ impl Calls {
 struct OpenCall {
     /// The end of its JSON object, after `id`, `timeout` and `deadline`.
     members: Vec<u8>,
+    /// How much of that names its queue.
+    queue_bytes: usize,
     deadline: Instant,
     /// Whether the broker is told that this is a deadline.
     has_deadline: bool,
@@ -62,6 +64,10 @@ impl OpenCall {
     /// At least what it adds to a batch.
     fn bytes(&self) -> usize {
         self.members.len() + PREFIX_BYTES_MAX
+    }
+
+    fn queue(&self) -> &[u8] {
+        &self.members[..self.queue_bytes]
     }
 
     fn end(self, result: Result<Bytes>) {
@@ -79,6 +85,10 @@ struct Backlog {
     failures: Option<(usize, Error)>,
     /// Callers that got a reply since the last batch, and may be about to call again.
     woken: usize,
+    /// A 401 that another token may cure.
+    refusal: Option<Error>,
+    /// Whether the token was renewed since the last reply.
+    has_renewed: bool,
 }
 
 impl Backlog {
@@ -117,14 +127,17 @@ impl Client {
         let timeout = options.timeout.into_iter().chain(limit).min().unwrap_or(self.brokers.timeout);
         let deadline = Instant::now() + timeout.min(WAIT_MAX);
         let mut members = Vec::with_capacity(256);
-        append_queue(&mut members, ",", options.queue, options.partition);
-        append_headers(&mut members, options.headers);
+        append_queue(&mut members, ",", options.queue, None);
+        let queue_bytes = members.len();
+        if let Some(partition) = options.partition {
+            append(&mut members, r#","partition":"#, partition);
+        }
+        self.append_headers(&mut members, options.headers);
         if options.fail_fast == Some(true) {
             members.extend_from_slice(br#","failFast":true"#);
         }
         append_payload(&mut members, r#","payload":"#, payload, "}")?;
 
-        let closed = || Error::new("closed", "the runtime of this client has shut down");
         let too_many = |_| Error::new("unreachable", "the client has too many open calls");
         let is_large = members.len() + PREFIX_BYTES_MAX > BATCH_BYTES_MAX;
         let _link = if is_large {
@@ -137,18 +150,25 @@ impl Client {
             Ok(permit) => permit,
             Err(_) => {
                 let permit = timeout_at(deadline, Arc::clone(&self.calls.bytes).acquire_many_owned(bytes)).await;
-                permit.map_err(too_many)?.map_err(|_| closed())?
+                permit.map_err(too_many)?.map_err(|_| Error::closed())?
             }
         };
         let (caller, reply) = oneshot::channel();
-        let call =
-            OpenCall { members, deadline, has_deadline: limit.is_some(), goes_alone: false, caller, _permit: permit };
+        let call = OpenCall {
+            members,
+            queue_bytes,
+            deadline,
+            has_deadline: limit.is_some(),
+            goes_alone: false,
+            caller,
+            _permit: permit,
+        };
         self.calls
             .dispatcher
             .get_or_init(|| dispatcher::start(Arc::clone(&self.brokers)))
             .send(call)
-            .map_err(|_| closed())?;
-        let reply = reply.await.map_err(|_| closed())?.map_err(|error| *error)?;
+            .map_err(|_| Error::closed())?;
+        let reply = reply.await.map_err(|_| Error::closed())?.map_err(|error| *error)?;
         serde_json::from_slice(&reply).map_err(|error| Error::new("bad_payload", error))
     }
 }
