@@ -141,7 +141,7 @@ find_part() {
     */test_upgrade*) part=upgrade ;;
     */test_notify.py | */test_package*) part=package ;;
     */test_patroni.py) part=durable ;;
-    */test_balancers.py | */test_own_restarts.py | */test_kubernetes.py) part=cluster ;;
+    */test_balancers.py | */test_own_restarts.py | */test_conformance_cluster.py | */test_kubernetes.py) part=cluster ;;
     */test_system_calls.py) part=kernels ;;
     *:tests/python/access/* | *:tests/broker/memory/*) part=api ;;
     durable:* | jobs:*) part=durable ;;

@@ -40,15 +40,16 @@ async fn large_calls_leave_a_connection_for_small_ones() {
 async fn handlers_that_never_suspend_do_not_hold_back_earlier_replies() -> Result<(), Error> {
     let broker = Broker::start(&[]);
     let client = client_of(&broker);
-    for number in 0..2 {
+    // The first pop takes one, and the next both others.
+    for number in 0..3 {
         start_call(&client, "q", number);
     }
-    until("queued requests", || broker.connect().get("/api/v1/ephemeral/queues/q/depth").json()["pending"] == 2).await;
+    until("queued requests", || broker.connect().get("/api/v1/ephemeral/queues/q/depth").json()["pending"] == 3).await;
     let has_seen_reply = Cell::new(false);
     let handler = async |text: String| {
-        if text == "0" {
+        if text == "1" {
             std::thread::sleep(Duration::from_millis(10));
-        } else {
+        } else if text == "2" {
             client.stop_workers();
             eventually("the first reply", || (broker.open_requests() == 1).then(|| has_seen_reply.set(true)));
         }

@@ -3,6 +3,7 @@
 mod calls;
 mod failures;
 mod queues;
+mod services;
 mod transports;
 
 use std::{convert::Infallible, fmt::Debug, time::Duration};
