@@ -6,6 +6,7 @@ neither a refusal nor a retry holds up others. Their transaction ids make each r
 
 import asyncio
 import copy
+import math
 from collections import deque
 from collections.abc import Coroutine
 from time import monotonic
@@ -14,7 +15,7 @@ from typing import Any
 import msgspec
 
 from ._brokers import Brokers
-from ._error import Error, is_about_item, log
+from ._error import Error, is_about_item, is_outage, log
 from ._wire import ANY, decode
 
 # One batch fills while the other is committed.
@@ -22,6 +23,8 @@ LANES = 2
 BATCH_ITEMS_MAX, BATCH_BYTES_MAX = 1000, 256 << 10
 # Of the batches that have failed, this many are sent at a time.
 REPAIRS_MAX = 16
+# Pushes that began within this share of the timeout give up together.
+SAME_AGE_SHARE = 0.02
 # A warning about a push is logged once for each queue. Beyond this many queues, all are forgotten.
 WARNED_QUEUES_MAX = 1000
 
@@ -114,8 +117,13 @@ class Pusher:
             for part in items[:half], items[half:]:
                 await self._repair(part, first, is_own=False)
         elif error:
+            # In an outage, only the time of the oldest is over.
+            last = items[0].began + self._brokers.timeout_s * SAME_AGE_SHARE if is_outage(error) else math.inf
             for item in items:
-                item.fail(error)
+                if item.began <= last:
+                    item.fail(error)
+            if younger := [item for item in items if not item.future.done()]:
+                await self._repair(younger, error, is_own=False)
 
     async def _try(self, items: list[Item], is_retried: bool = True, doubt: Error | None = None) -> Error | None:
         """Returns the error of the whole batch, or gives each item its result."""

@@ -111,7 +111,7 @@ def test_an_expired_token_is_replaced_and_open_calls_survive_that(drive, tmp_pat
         (tmp_path / "new").replace(tmp_path / "token")
 
     with Broker(tmp_path / "data", settings={"JWT_ENABLED": "true", "JWT_SECRET": SECRET}) as broker:
-        issue(3600)
+        issue(-60)
         caller, worker = (drive(broker.url, tokenFile=tmp_path / "token") for _ in range(2))
         # The drivers are running when their short token is issued.
         for client in caller, worker:

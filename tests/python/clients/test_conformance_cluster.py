@@ -7,6 +7,7 @@ import json
 import signal
 import threading
 import time
+import urllib.error
 
 import pytest
 from balancers import FILES, Balancer, with_tls
@@ -47,6 +48,12 @@ class Site(contextlib.ExitStack):
     def client(self, language, urls):
         user = {"name": f"{language}-{len(self._exit_callbacks)}", "apiKey": True, "roles": ["read-write"]}
         key = self.operator.request(method="POST", route="access/users", body=user)["apiKey"]
+
+        def is_known_everywhere():
+            with contextlib.suppress(urllib.error.HTTPError):
+                return all(node.send("/api/v1/resources/queues", None, {"authorization": f"Bearer {key}"}) for node in self.nodes)
+
+        eventually("the user at each broker", is_known_everywhere)
         return self.enter_context(Driver(language, urls, caFile=self.ca, token=key))
 
     def restart(self, node):

@@ -37,11 +37,12 @@ def test_concurrent_pushes_share_a_few_connections(drive, broker):
 
 def test_a_refused_push_fails_no_other(driven, queue):
     driven.configure(queue=f"{queue}-small", options={"jobOptions": True, "maxSize": 3})
+    driven.pushMany(queue=f"{queue}-small", payloads=[1, 2, 3])
     pushes = [{"queue": queue, "payload": number} for number in range(40)]
     pushes[11]["partition"] = "p" * 5000
     results = driven.all("push", pushes + [{"queue": f"{queue}-small", "payload": 0}] * 8)
     assert [at for at, result in enumerate(results[:40]) if not isinstance(result, str)] == [11]
-    assert sorted("ok" if isinstance(result, str) else result.code for result in results[40:]) == ["ok"] * 3 + ["queue_full"] * 5
+    assert [result.code for result in results[40:]] == ["queue_full"] * 8
     assert totals(driven, queue)["total"] == 39
 
 
