@@ -22,4 +22,5 @@ export default [
   require("@eslint/js").configs.recommended,
   { ignores: [page], languageOptions: { globals: require("globals").node } },
   { files: [page], languageOptions: { globals: require("globals").browser } },
+  ...require("typescript-eslint").configs.recommended.map((config) => ({ ...config, files: ["clients/typescript/**/*.ts"] })),
 ];

@@ -102,7 +102,8 @@ export class Brokers {
     const deadline = waitEnd + timeoutMs - spentMs;
     // After an attempt with an unknown outcome, the error must not say that nothing was sent.
     let doubt = earlier && isOutage(earlier) && !isUnserved(earlier) ? earlier : undefined;
-    let last = earlier;
+    // The refusal of a batch may have been about another item.
+    let last = earlier && isUnserved(earlier) ? earlier : undefined;
     for (let failures = 0, hasRenewed = false; now < deadline; now = performance.now()) {
       signal?.throwIfAborted();
       const address = this.current;

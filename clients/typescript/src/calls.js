@@ -213,9 +213,11 @@ export class Pool {
 
   async #connect() {
     const address = this.brokers.current;
+    let token;
     this.#isConnecting = true;
     try {
       const connection = await this.brokers.connect(address);
+      token = this.brokers.token.header;
       const isPlain = this.#isForLarge || performance.now() < (this.#proxiedUntil.get(address) ?? 0);
       if (isPlain || (await this.#probe(connection))) {
         if (connection.error) throw connection.error;
@@ -228,7 +230,7 @@ export class Pool {
       if (error.status !== 401 && error.code !== "closed" && !isAboutOwner(error)) this.brokers.failOver(address);
       // No call was sent, so no outcome is in doubt.
       if (isOutage(error) && !isUnserved(error)) error = new QueenError("unreachable", error.message);
-      for (const call of this.#queued.splice(0)) void this.retry(call, error, this.brokers.token.header);
+      for (const call of this.#queued.splice(0)) void this.retry(call, error, token);
     }
     this.#isConnecting = false;
     this.flushSoon();

@@ -3,7 +3,7 @@
 import { performance } from "node:perf_hooks";
 import { setImmediate } from "node:timers/promises";
 import { fitting } from "./bodies.js";
-import { QueenError, isAboutItem, own } from "./errors.js";
+import { QueenError, isAboutItem, isOutage, isUnserved, own } from "./errors.js";
 import { Semaphore, abortable } from "./waiting.js";
 /** @import { Brokers, Request } from "./brokers.js" */
 /** @import { Signal } from "./waiting.js" */
@@ -77,8 +77,9 @@ export class Pusher {
   /** Takes pushes to one queue whose batch has failed. @param {Item[]} items @param {QueenError} earlier @param {boolean} wasAlone Whether it had no others. */
   async #repair(items, earlier, wasAlone) {
     const again = () => this.#repairs.run(() => this.#try(items, { earlier }), this.#brokers.timeoutMs);
-    // If it finds no turn, the outcome is still that of the first attempt.
-    const error = wasAlone && isAboutItem(earlier) ? earlier : await again().catch((it) => (it.code === "unreachable" ? earlier : own(it)));
+    let error = wasAlone && isAboutItem(earlier) ? earlier : await again().catch(own);
+    // If it has found no turn, the outcome of the first attempt is still unknown.
+    if (error && isUnserved(error) && isOutage(earlier) && !isUnserved(earlier)) error = earlier;
     if (error && isAboutItem(error) && items.length > 1) {
       await this.#repair(items.slice(0, items.length >> 1), earlier, false);
       await this.#repair(items.slice(items.length >> 1), earlier, false);

@@ -38,7 +38,8 @@ class Context {
   #abandoned;
   /** @type {AbortSignal | undefined} */
   #signal;
-  end = nothing;
+  /** Undefined once the handler has ended. @type {(() => void) | undefined} */
+  #onEnd = nothing;
 
   /** @param {Job} job @param {number} deadline @param {AbortSignal} abandoned */
   constructor(job, deadline, abandoned) {
@@ -54,14 +55,20 @@ class Context {
   get signal() {
     if (this.#signal) return this.#signal;
     const controller = new AbortController();
+    if (!this.#onEnd) return (this.#signal = controller.signal);
     const leftMs = this.deadlineMs;
     const timer = leftMs && setTimeout(() => controller.abort(new DOMException("the call's deadline is past", "TimeoutError")), leftMs).unref();
     const forget = onAbort(this.#abandoned, () => controller.abort(this.#abandoned.reason));
-    this.end = () => {
+    this.#onEnd = () => {
       clearTimeout(timer);
       forget();
     };
     return (this.#signal = controller.signal);
+  }
+
+  end() {
+    this.#onEnd?.();
+    this.#onEnd = undefined;
   }
 }
 
