@@ -1,0 +1,3 @@
+module queen.invalid/queen
+
+go 1.21

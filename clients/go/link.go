@@ -1,0 +1,123 @@
+// A connection of the hot path. net/http's client cannot pipeline, and passes each request through three goroutines.
+
+package queen
+
+import (
+	"bufio"
+	"context"
+	"io"
+	"net"
+	"net/http"
+	"strconv"
+	"time"
+)
+
+const (
+	readBytes    = 16 << 10
+	headBytesMax = 1 << 20
+	// Nothing reads a held link between its requests, so it is not trusted for longer.
+	heldIdleMax = time.Second
+)
+
+type link struct {
+	address *address
+	conn    net.Conn
+	limited io.LimitedReader
+	reader  *bufio.Reader
+}
+
+func dialLink(ctx context.Context, a *address) (*link, error) {
+	conn, err := a.dial(ctx)
+	if err != nil {
+		return nil, a.failure(ctx, err, false)
+	}
+	l := &link{address: a, conn: conn, limited: io.LimitedReader{R: conn}}
+	l.reader = bufio.NewReaderSize(&l.limited, readBytes)
+	return l, nil
+}
+
+// close does not wait to say goodbye in TLS.
+func (l *link) close() {
+	if secured, ok := l.conn.(interface{ NetConn() net.Conn }); ok {
+		secured.NetConn().Close()
+	} else {
+		l.conn.Close()
+	}
+}
+
+func (l *link) appendPost(to []byte, route, token string, body []byte) []byte {
+	to = append(append(to, "POST "...), l.address.root...)
+	to = append(append(to, "/api/v1/"...), route...)
+	to = append(append(to, " HTTP/1.1\r\nhost: "...), l.address.host...)
+	if token != "" {
+		to = append(append(to, "\r\nauthorization: Bearer "...), token...)
+	}
+	to = append(to, "\r\ncontent-type: application/json\r\ncontent-length: "...)
+	to = strconv.AppendInt(to, int64(len(body)), 10)
+	return append(append(to, "\r\n\r\n"...), body...)
+}
+
+// readHead waits for the next final response.
+func (l *link) readHead() (*http.Response, error) {
+	l.limited.N = headBytesMax
+	for {
+		response, err := http.ReadResponse(l.reader, nil)
+		if err != nil || response.StatusCode >= 200 {
+			l.limited.N = 1 << 62
+			return response, err
+		}
+	}
+}
+
+// ask writes requests, and reads the first response.
+func (l *link) ask(ctx context.Context, requests []byte) (response *http.Response, body []byte, err error) {
+	stop := context.AfterFunc(ctx, l.close)
+	// If the write fails, there may still be a response that says why. If not, the read fails too.
+	_, _ = l.conn.Write(requests)
+	if response, err = l.readHead(); err == nil {
+		body, err = readBody(response)
+	}
+	if isOpen := stop(); err != nil {
+		return nil, nil, l.address.failure(ctx, err, true)
+	} else if !isOpen {
+		response.Close = true
+	}
+	return response, body, nil
+}
+
+// heldLink is the link that one goroutine keeps for its requests.
+type heldLink struct {
+	link   *link
+	usedAt time.Time
+	buffer []byte
+}
+
+func (h *heldLink) roundTrip(ctx context.Context, a *address, r *request, token string) (response *http.Response, body []byte, err error) {
+	if h.link == nil || h.link.address != a || time.Since(h.usedAt) > heldIdleMax {
+		h.close()
+		if h.link, err = dialLink(ctx, a); err != nil {
+			return nil, nil, err
+		}
+	}
+	h.buffer = h.link.appendPost(reuse(h.buffer), r.target, token, r.body)
+	if response, body, err = h.link.ask(ctx, h.buffer); err != nil || response.Close {
+		h.close()
+	}
+	h.usedAt = time.Now()
+	return response, body, err
+}
+
+func (h *heldLink) close() {
+	if h.link != nil {
+		h.link.close()
+		h.link = nil
+	}
+}
+
+// reuse empties a buffer, and lets go of a large one.
+func reuse(buffer []byte) []byte {
+	if cap(buffer) > 256<<10 {
+		return nil
+	}
+	return buffer[:0]
+}

@@ -1,0 +1,324 @@
+// The worker's side of request and reply. Each `exchange` sends the replies of quick handlers and pops the next requests.
+// Other replies go out on another connection. Each request has its own goroutine.
+
+package queen
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"net/http"
+	"strconv"
+	"sync"
+	"time"
+)
+
+const (
+	exchangeRoute   = "ephemeral/exchange"
+	repliesBytesMax = 1 << 20
+	// While handlers are quicker than this, the next pop waits that long to carry their replies.
+	holdMax = time.Millisecond
+	// A pop takes only as many calls as can start within this time, judged by the last batch. The first takes one.
+	startMax = 20 * time.Millisecond
+
+	messagesMember = `,"messages":[`
+	handlerFailed  = `{"error":{"code":"handler_failed"}}]}`
+	replyRefused   = `{"error":{"code":"reply_refused"}}]}`
+)
+
+// ServeHandler returns the reply to a call. A [*WorkerError] goes to the caller. Any other error or a panic is logged, and the
+// caller only gets the reason handler_failed. The context ends at the call's deadline, with the cause [ErrCallDeadline].
+type ServeHandler func(ctx context.Context, request *Request) (any, error)
+
+// ServeOptions are those of [Client.Serve].
+type ServeOptions struct {
+	Partition string
+	// Concurrency is the most handlers that run at once, 64 by default.
+	Concurrency int
+}
+
+// Serve replies to the calls of an ephemeral queue. Each is delivered at most once, and no handler starts after its deadline.
+//
+// It outlives outages, and returns permanent errors such as forbidden. When the context ends or the client is closed, it
+// finishes the calls that it has, within the client's timeout, and returns nil.
+func (c *Client) Serve(ctx context.Context, queue string, handler ServeHandler, options *ServeOptions) error {
+	o := orZero(options)
+	if handler == nil {
+		return invalid("the handler is nil")
+	}
+	if err := or(checkQueue(queue), checkCount("Concurrency", o.Concurrency, batchMax)); err != nil {
+		return err
+	}
+	pop, _ := appendJSON(nil, given(object{"queue": queue, "partition": o.Partition, "wait": true, "timeout": milliseconds(popWait), "autoAck": true}))
+	s := &server{brokers: c.brokers, queue: queue, handler: handler, concurrency: or(o.Concurrency, 64), batchMax: 1}
+	s.popMembers, s.progress.L = pop[1:len(pop)-1], &s.mu
+	return c.runWorker(ctx, s.serve)
+}
+
+type server struct {
+	*brokers
+	queue       string
+	handler     ServeHandler
+	concurrency int
+	popMembers  []byte
+	run         context.Context
+	held        heldLink
+	body        []byte
+	holdTimer   *time.Timer
+
+	mu       sync.Mutex
+	progress sync.Cond
+	replies  [][]byte
+	// Requests wait better in their queue, where other workers can take them and the broker sees an overload.
+	running, unstarted  int
+	lastBatch, batchMax int
+	// While it is holding, replies wait for the next pop.
+	isQuick, isHolding, isSending bool
+}
+
+func (s *server) serve(run, stop context.Context) (err error) {
+	s.run, s.holdTimer = run, time.AfterFunc(never, s.endHold)
+	defer s.holdTimer.Stop()
+	defer s.held.close()
+	for hasFailed := false; err == nil; {
+		replies, room := s.awaitRoom(stop)
+		if room == 0 {
+			break
+		}
+		err = s.exchange(stop, replies, room)
+		isFirst := !hasFailed
+		if hasFailed = err != nil; hasFailed {
+			err = s.outlive(stop, err, s.queue, isFirst)
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.isHolding = false
+	for s.sendSoon(); s.running > 0 || s.isSending; {
+		s.progress.Wait()
+	}
+	return err
+}
+
+// awaitRoom returns the replies for the next exchange, and how many requests it may pop. That is 0 if the worker has to stop.
+func (s *server) awaitRoom(stop context.Context) (replies [][]byte, room int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for s.isHolding && s.running > 0 {
+		s.progress.Wait()
+	}
+	if s.isHolding && stop.Err() == nil {
+		s.isHolding = false
+		replies = s.takeReplies()
+		s.sendSoon()
+		return replies, s.batchMax
+	}
+	s.isHolding = false
+	for s.sendSoon(); stop.Err() == nil; s.progress.Wait() {
+		if room = s.concurrency - s.running - len(s.replies); room > 0 && s.unstarted == 0 {
+			return nil, min(room, s.batchMax)
+		}
+	}
+	return nil, 0
+}
+
+func (s *server) endHold() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.isHolding && s.running > 0 {
+		s.isHolding, s.isQuick = false, false
+		s.progress.Signal()
+	}
+}
+
+func (s *server) exchange(stop context.Context, replies [][]byte, room int) error {
+	body := appendList(append(reuse(s.body), `{"pushes":[`...), replies)
+	body = append(append(body, `],"pop":{`...), s.popMembers...)
+	s.body = append(strconv.AppendInt(append(body, `,"batch":`...), int64(room), 10), "}}"...)
+	response, err := s.do(s.run, request{target: exchangeRoute, body: s.body, wait: popWait, stop: stop.Done(), isMovable: true, held: &s.held})
+	switch {
+	case err == nil:
+		return s.onResponse(response)
+	case len(replies) > 0 && isAboutBody(err):
+		s.onRefusal(replies, err)
+		return nil
+	}
+	return err
+}
+
+// onResponse starts the handlers, and returns the pop's error.
+func (s *server) onResponse(body []byte) error {
+	arrived := time.Now()
+	requests, failures, popError := parseExchange(body, arrived)
+	for _, failure := range failures {
+		s.log.Warn("a reply has failed", "queue", s.queue, "error", failure)
+	}
+	if len(requests) > 0 {
+		s.mu.Lock()
+		if s.isHolding = s.isQuick && s.running == 0 && !s.isSending; s.isHolding {
+			s.holdTimer.Reset(holdMax)
+		}
+		s.running, s.unstarted, s.lastBatch = s.running+len(requests), len(requests), len(requests)
+		s.mu.Unlock()
+		for _, r := range requests {
+			go s.handle(r, arrived)
+		}
+	}
+	if popError != nil && hasStatus(popError, 503) {
+		s.blame(s.current.Load(), popError)
+	}
+	return popError
+}
+
+// parseExchange returns the popped requests, the errors of replies, and that of the pop.
+func parseExchange(body []byte, arrived time.Time) (requests []*Request, failures []error, popError error) {
+	errorOf := func(text []byte) error {
+		var it outcome
+		return or(decode(text, &it), error(it.asError()))
+	}
+	isValid := split(body, func(name, value []byte) {
+		switch string(name) {
+		case `"messages"`:
+			split(value, func(_, text []byte) {
+				if r, isValid := parseRequest(text, arrived); isValid {
+					requests = append(requests, r)
+				}
+			})
+		case `"pushes"`:
+			if bytes.Contains(value, []byte(`"code"`)) {
+				split(value, func(_, text []byte) {
+					if bytes.Contains(text, []byte(`"code"`)) {
+						failures = append(failures, errorOf(text))
+					}
+				})
+			}
+		case `"popError"`:
+			popError = errorOf(value)
+		}
+	})
+	if !isValid {
+		return nil, nil, unexpected(body)
+	}
+	return requests, failures, popError
+}
+
+func (s *server) handle(r *Request, arrived time.Time) {
+	waited := time.Since(arrived)
+	s.onStart(waited)
+	var reply []byte
+	r.ctx.parent = s.run
+	guard(func() error {
+		if !r.ctx.deadline.IsZero() && r.ctx.deadline.Sub(arrived) <= waited {
+			return nil
+		}
+		payload, err := s.handler(&r.ctx, r)
+		reply, err = s.encodeReply(r, payload, err)
+		return err
+	}, func(err error) {
+		r.ctx.end()
+		if err != nil {
+			s.log.Error("a handler has failed", "queue", s.queue, "error", err)
+			reply = append(replyStart(r.inbox, 0), handlerFailed...)
+		}
+		isQuick := time.Since(arrived) < holdMax
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if reply != nil && r.inbox != nil {
+			s.replies = append(s.replies, reply)
+		}
+		s.running, s.isQuick = s.running-1, isQuick
+		if s.sendSoon(); !s.isHolding || s.running == 0 {
+			s.progress.Signal()
+		}
+	})
+}
+
+func (s *server) onStart(waited time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.unstarted--; s.unstarted > 0 {
+		return
+	}
+	if waited > startMax {
+		s.batchMax = max(1, int(time.Duration(s.lastBatch)*startMax/waited))
+	} else {
+		s.batchMax = min(max(s.batchMax, 2*s.lastBatch), s.concurrency)
+	}
+	if !s.isHolding {
+		s.progress.Signal()
+	}
+}
+
+// encodeReply takes a handler's results. It returns their error if that is not for the caller.
+func (s *server) encodeReply(r *Request, payload any, failure error) ([]byte, error) {
+	member := `{"payload":`
+	if failure != nil {
+		var own *WorkerError
+		if !errors.As(failure, &own) || own.Code == "" {
+			return nil, failure
+		}
+		member, payload = `{"error":`, own
+	}
+	reply, err := appendJSON(append(replyStart(r.inbox, min(len(r.Payload), 1024)), member...), payload)
+	if err != nil {
+		s.log.Error("a reply cannot be encoded", "queue", s.queue, "error", err)
+		return append(replyStart(r.inbox, 0), replyRefused...), nil
+	}
+	return append(reply, "}]}"...), nil
+}
+
+func replyStart(inbox []byte, guessedBytes int) []byte {
+	return append(append(append(make([]byte, 0, len(inbox)+guessedBytes+48), `{"queue":`...), inbox...), messagesMember...)
+}
+
+func (s *server) takeReplies() [][]byte {
+	count := fitting(s.replies, length, batchMax, repliesBytesMax)
+	taken := s.replies[:count]
+	s.replies = append(make([][]byte, 0, len(s.replies)), s.replies[count:]...)
+	return taken
+}
+
+// sendSoon needs the lock.
+func (s *server) sendSoon() {
+	if len(s.replies) == 0 || s.isHolding || s.isSending {
+		return
+	}
+	s.isSending = true
+	go func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		for len(s.replies) > 0 {
+			replies := s.takeReplies()
+			s.progress.Signal()
+			s.mu.Unlock()
+			s.send(replies)
+			s.mu.Lock()
+		}
+		s.isSending = false
+		s.progress.Signal()
+	}()
+}
+
+func (s *server) send(replies [][]byte) {
+	body := append(appendList([]byte(`{"pushes":[`), replies), "]}"...)
+	response, err := s.do(s.run, request{method: http.MethodPost, target: exchangeRoute, body: body, isMovable: true})
+	if err == nil {
+		err = s.onResponse(response)
+	}
+	if err != nil {
+		s.onRefusal(replies, err)
+	}
+}
+
+func (s *server) onRefusal(replies [][]byte, err error) {
+	if half := len(replies) / 2; half > 0 && isAboutBody(err) {
+		s.send(replies[:half])
+		s.send(replies[half:])
+		return
+	}
+	s.log.Warn("replies have failed", "queue", s.queue, "count", len(replies), "error", err)
+	// An older broker refuses every error.
+	if start, message, _ := bytes.Cut(replies[0], []byte(messagesMember)); hasStatus(err, 400, 413) && string(message) != replyRefused {
+		s.send([][]byte{[]byte(string(start) + messagesMember + replyRefused)})
+	}
+}
