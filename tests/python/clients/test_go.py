@@ -24,9 +24,9 @@ def test_it_installs_and_runs_the_example_of_its_readme(tmp_path, broker, way):
     program.mkdir()
     [example] = blocks("go")
     (program / "main.go").write_text(example.replace("http://localhost:6632", broker.url))
-    (tmp_path / "gitconfig").write_text("[user]\nname = test\nemail = test@example.com\n")
     # Neither a registry nor any other host is asked, and nothing stays in the user's cache of modules.
-    settings = {"GOPROXY": "off", "GIT_ALLOW_PROTOCOL": "file", "GOMODCACHE": tmp_path / "modules", "GOFLAGS": "-modcacherw"}
+    (tmp_path / "gitconfig").write_text('[user]\nname = test\nemail = test@example.com\n[protocol]\nallow = never\n[protocol "file"]\nallow = always\n')
+    settings = {"GOPROXY": "off", "GOMODCACHE": tmp_path / "modules", "GOFLAGS": "-modcacherw"}
     environment = os.environ | settings | {"QUEEN": clone, "GIT_CONFIG_GLOBAL": tmp_path / "gitconfig"}
 
     def run(script, directory):
