@@ -107,10 +107,10 @@ func (a *address) roundTrip(ctx context.Context, r *request, target, token strin
 	if token != "" {
 		sent.Header.Set("Authorization", "Bearer "+token)
 	}
-	if r.body != nil {
+	if body := r.body; body != nil {
 		sent.Header.Set("Content-Type", "application/json")
-		sent.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(r.body)), nil }
-		sent.Body, sent.ContentLength = io.NopCloser(bytes.NewReader(r.body)), int64(len(r.body))
+		sent.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(body)), nil }
+		sent.Body, sent.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
 	} else if r.method == http.MethodGet && !r.isRepeatable {
 		// net/http repeats a GET on its own, unless that has a body that it cannot rewind.
 		sent.Body = io.NopCloser(strings.NewReader(""))

@@ -111,25 +111,60 @@ func (b *brokers) do(ctx context.Context, r request) ([]byte, error) {
 	return nil, cancelled(ctx, or(doubt, last))
 }
 
+// scope is what ends an attempt early: its time limit, a silent broker, or the end of the client.
+type scope struct {
+	wait
+	ctx   context.Context
+	timer *time.Timer
+}
+
+func newScope(ctx context.Context, a *address, isMovable bool) *scope {
+	s := &scope{wait: wait{address: a, isMovable: isMovable}}
+	if isMovable {
+		s.silenceMax = popsSilence
+	}
+	s.ctx, s.abort = context.WithCancelCause(ctx)
+	return s
+}
+
+func (s *scope) expire() { s.abort(errSilent(s.address)) }
+
+func (s *scope) startTimer(limit time.Duration) {
+	if s.timer == nil {
+		s.timer = time.AfterFunc(limit, s.expire)
+	} else {
+		s.timer.Reset(limit)
+	}
+}
+
+func (s *scope) stopTimer() {
+	// If it is firing just now, that must not hit the next attempt.
+	if !s.timer.Stop() {
+		s.expire()
+	}
+}
+
 // attempt also returns the token that it has sent.
 func (b *brokers) attempt(ctx context.Context, a *address, r *request, limit time.Duration) (body []byte, token string, err error) {
-	ctx, abort := context.WithCancelCause(ctx)
-	defer abort(nil)
-	w := &wait{address: a, abort: abort, isMovable: r.isMovable}
-	if r.isMovable {
-		w.silenceMax = popsSilence
+	var s *scope
+	if r.held != nil {
+		s = r.held.scopeFor(ctx, a, r)
+	} else {
+		s = newScope(ctx, a, r.isMovable)
+		defer s.abort(nil)
 	}
-	if !b.addWait(w) {
+	if ctx = s.ctx; !b.addWait(&s.wait) {
 		return nil, "", errClosed()
 	}
-	defer b.removeWait(w)
-	defer time.AfterFunc(limit, func() { abort(errSilent(a)) }).Stop()
+	defer b.removeWait(&s.wait)
+	s.startTimer(limit)
+	defer s.stopTimer()
 	if err = b.token.replace(ctx, ""); err != nil {
 		return nil, "", err
 	}
 	var response *http.Response
 	if token = b.token.get(); r.held != nil {
-		response, body, err = r.held.roundTrip(ctx, a, r, token)
+		response, body, err = r.held.roundTrip(r, token)
 	} else if r.isPop && r.wait > 0 {
 		response, body, err = a.roundTrip(ctx, r, fmt.Sprintf("%s&wait=true&timeout=%d", r.target, milliseconds(r.wait)), token)
 	} else {

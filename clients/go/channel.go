@@ -271,6 +271,9 @@ func (ch *channel) onLines(text []byte) {
 	for len(text) > 0 {
 		var line []byte
 		line, text, _ = bytes.Cut(text, []byte("\n"))
+		if len(trim(line)) == 0 || bytes.HasPrefix(line, []byte(`{"open":`)) {
+			continue
+		}
 		if id, reply := parseReply(line); reply != nil {
 			if call := ch.open[id]; call != nil {
 				delete(ch.open, id)
@@ -278,7 +281,7 @@ func (ch *channel) onLines(text []byte) {
 				call.end(nil)
 				replies++
 			}
-		} else if len(trim(line)) > 0 && !bytes.HasPrefix(line, []byte(`{"open":`)) {
+		} else {
 			ch.onOtherLine(line)
 		}
 	}

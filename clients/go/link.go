@@ -6,6 +6,7 @@ import (
 	"bufio"
 	"context"
 	"io"
+	"math"
 	"net"
 	"net/http"
 	"strconv"
@@ -24,6 +25,7 @@ type link struct {
 	conn    net.Conn
 	limited io.LimitedReader
 	reader  *bufio.Reader
+	plain   plainResponse
 }
 
 func dialLink(ctx context.Context, a *address) (*link, error) {
@@ -57,50 +59,64 @@ func (l *link) appendPost(to []byte, route, token string, body []byte) []byte {
 	return append(append(to, "\r\n\r\n"...), body...)
 }
 
-// readHead waits for the next final response.
+// readHead waits for the next final response, which is valid until the one after it.
 func (l *link) readHead() (*http.Response, error) {
 	l.limited.N = headBytesMax
+	if _, err := l.reader.Peek(1); err != nil {
+		return nil, err
+	}
+	if l.plain.readHead(l.reader) {
+		l.limited.N = math.MaxInt64
+		return &l.plain.Response, nil
+	}
 	for {
 		response, err := http.ReadResponse(l.reader, nil)
 		if err != nil || response.StatusCode >= 200 {
-			l.limited.N = 1 << 62
+			l.limited.N = math.MaxInt64
 			return response, err
 		}
 	}
 }
 
-// ask writes requests, and reads the first response.
+// ask writes requests, and reads the first response. The caller sees to it that the end of the context closes the link.
 func (l *link) ask(ctx context.Context, requests []byte) (response *http.Response, body []byte, err error) {
-	stop := context.AfterFunc(ctx, l.close)
 	// If the write fails, there may still be a response that says why. If not, the read fails too.
 	_, _ = l.conn.Write(requests)
 	if response, err = l.readHead(); err == nil {
 		body, err = readBody(response)
 	}
-	if isOpen := stop(); err != nil {
+	if err != nil {
 		return nil, nil, l.address.failure(ctx, err, true)
-	} else if !isOpen {
-		response.Close = true
 	}
 	return response, body, nil
 }
 
-// heldLink is the link that one goroutine keeps for its requests.
+// heldLink is the link that one goroutine keeps for its requests, which all have the same context.
 type heldLink struct {
+	// It lasts as long as the link, whose requests thus allocate neither a context nor a timer.
+	scope  *scope
 	link   *link
 	usedAt time.Time
 	buffer []byte
 }
 
-func (h *heldLink) roundTrip(ctx context.Context, a *address, r *request, token string) (response *http.Response, body []byte, err error) {
-	if h.link == nil || h.link.address != a || time.Since(h.usedAt) > heldIdleMax {
+func (h *heldLink) scopeFor(ctx context.Context, a *address, r *request) *scope {
+	if h.link == nil || h.scope.address != a || h.scope.ctx.Err() != nil || time.Since(h.usedAt) > heldIdleMax {
 		h.close()
-		if h.link, err = dialLink(ctx, a); err != nil {
+		h.scope = newScope(ctx, a, r.isMovable)
+	}
+	return h.scope
+}
+
+func (h *heldLink) roundTrip(r *request, token string) (response *http.Response, body []byte, err error) {
+	if h.link == nil {
+		if h.link, err = dialLink(h.scope.ctx, h.scope.address); err != nil {
 			return nil, nil, err
 		}
+		context.AfterFunc(h.scope.ctx, h.link.close)
 	}
 	h.buffer = h.link.appendPost(reuse(h.buffer), r.target, token, r.body)
-	if response, body, err = h.link.ask(ctx, h.buffer); err != nil || response.Close {
+	if response, body, err = h.link.ask(h.scope.ctx, h.buffer); err != nil || response.Close {
 		h.close()
 	}
 	h.usedAt = time.Now()
@@ -108,10 +124,10 @@ func (h *heldLink) roundTrip(ctx context.Context, a *address, r *request, token 
 }
 
 func (h *heldLink) close() {
-	if h.link != nil {
-		h.link.close()
-		h.link = nil
+	if h.scope != nil {
+		h.scope.abort(nil)
 	}
+	h.scope, h.link = nil, nil
 }
 
 // reuse empties a buffer, and lets go of a large one.

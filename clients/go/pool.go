@@ -237,12 +237,13 @@ func (p *pool) dial(a *address, mustPipeline bool) (*link, error) {
 		return l, err
 	}
 	defer time.AfterFunc(a.connectMax, func() { abort(errSilent(a)) }).Stop()
+	stop := context.AfterFunc(ctx, l.close)
 	response, body, err := l.ask(ctx, bytes.Repeat(l.appendPost(nil, callsRoute, b.token.get(), []byte(emptyBatch)), 2))
 	if err == nil {
 		err = b.heard(a, response, body)
 	}
 	if err == nil && slices.ContainsFunc(bytes.Split(body, []byte("\n")), saysNoneIsOpen) {
-		if !response.Close {
+		if !response.Close && stop() {
 			return l, nil
 		}
 		err = errUnread(a)

@@ -1,5 +1,5 @@
 // The worker's side of request and reply. Each `exchange` sends the replies of quick handlers and pops the next requests.
-// Other replies go out on another connection. Each request has its own goroutine.
+// Other replies go out on another connection.
 
 package queen
 
@@ -70,7 +70,12 @@ type server struct {
 	progress sync.Cond
 	replies  [][]byte
 	// Requests wait better in their queue, where other workers can take them and the broker sees an overload.
-	running, unstarted  int
+	unstarted []*Request
+	arrived   time.Time
+	// Those that have not ended, including the unstarted ones.
+	running int
+	// Whether a goroutine is on its way to the unstarted requests.
+	hasSpare            bool
 	lastBatch, batchMax int
 	// While it is holding, replies wait for the next pop.
 	isQuick, isHolding, isSending bool
@@ -115,7 +120,7 @@ func (s *server) awaitRoom(stop context.Context) (replies [][]byte, room int) {
 	}
 	s.isHolding = false
 	for s.sendSoon(); stop.Err() == nil; s.progress.Wait() {
-		if room = s.concurrency - s.running - len(s.replies); room > 0 && s.unstarted == 0 {
+		if room = s.concurrency - s.running - len(s.replies); room > 0 && len(s.unstarted) == 0 {
 			return nil, min(room, s.batchMax)
 		}
 	}
@@ -158,11 +163,10 @@ func (s *server) onResponse(body []byte) error {
 		if s.isHolding = s.isQuick && s.running == 0 && !s.isSending; s.isHolding {
 			s.holdTimer.Reset(holdMax)
 		}
-		s.running, s.unstarted, s.lastBatch = s.running+len(requests), len(requests), len(requests)
+		s.running, s.lastBatch = s.running+len(requests), len(requests)
+		s.unstarted, s.arrived = requests, arrived
+		s.keepSpare()
 		s.mu.Unlock()
-		for _, r := range requests {
-			go s.handle(r, arrived)
-		}
 	}
 	if popError != nil && hasStatus(popError, 503) {
 		s.blame(s.current.Load(), popError)
@@ -202,9 +206,29 @@ func parseExchange(body []byte, arrived time.Time) (requests []*Request, failure
 	return requests, failures, popError
 }
 
-func (s *server) handle(r *Request, arrived time.Time) {
-	waited := time.Since(arrived)
-	s.onStart(waited)
+// keepSpare needs the lock. Quick handlers share a goroutine, and as soon as one blocks, the spare takes the next request.
+func (s *server) keepSpare() {
+	if len(s.unstarted) > 0 && !s.hasSpare {
+		s.hasSpare = true
+		go s.handleUnstarted()
+	}
+}
+
+func (s *server) handleUnstarted() {
+	s.mu.Lock()
+	for s.hasSpare = false; len(s.unstarted) > 0; s.mu.Lock() {
+		r, arrived, waited := s.unstarted[0], s.arrived, time.Since(s.arrived)
+		if s.unstarted = s.unstarted[1:]; len(s.unstarted) == 0 {
+			s.onAllStarted(waited)
+		}
+		s.keepSpare()
+		s.mu.Unlock()
+		s.handle(r, arrived, waited)
+	}
+	s.mu.Unlock()
+}
+
+func (s *server) handle(r *Request, arrived time.Time, waited time.Duration) {
 	var reply []byte
 	r.ctx.parent = s.run
 	guard(func() error {
@@ -233,12 +257,9 @@ func (s *server) handle(r *Request, arrived time.Time) {
 	})
 }
 
-func (s *server) onStart(waited time.Duration) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.unstarted--; s.unstarted > 0 {
-		return
-	}
+// onAllStarted needs the lock.
+func (s *server) onAllStarted(waited time.Duration) {
+	s.unstarted = nil
 	if waited > startMax {
 		s.batchMax = max(1, int(time.Duration(s.lastBatch)*startMax/waited))
 	} else {
