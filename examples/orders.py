@@ -1,7 +1,8 @@
 """An order pipeline with one client: a call for the price, a job that charges the card, a reminder by timer, and a log of events.
 
 Start a broker, then run `pip install ./clients/python` and `python3 examples/orders.py`. QUEEN_URL is the broker's address if it
-is not http://localhost:6632. In production, each of the workers would be a program of its own.
+is not http://localhost:6632. In production, each of the workers would be a program of its own. One charge fails on purpose,
+which the client logs.
 """
 
 import asyncio

@@ -109,9 +109,15 @@ need_rembus_broker() {
     "$PYTHON" -m pip install --quiet --disable-pip-version-check duckdb==1.5.5 duckdb-extension-ducklake==1.5.5
 }
 
+# From 1.21 on, Go fetches the newer toolchain that a module needs. Debian 12 has an older one.
+need_go() {
+    command -v go >/dev/null && return
+    need_conda "$TARGET/go" go go-nocgo
+    PATH="$PATH:$TARGET/go/bin"
+}
+
 need_kafka_clients() {
-    # From 1.21 on, Go fetches the newer toolchain that franz-go needs. Debian 12 has an older one.
-    command -v go >/dev/null || fail "go is missing: install Go 1.21 or newer from https://go.dev/dl"
+    need_go
     command -v npm >/dev/null || install_debian npm
     tests/kafka/install || fail "could not install the Kafka clients"
 }

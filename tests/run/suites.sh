@@ -16,6 +16,7 @@ run_tests() {
     need_compilers
     if has_tier rest; then
         if has_tier lints; then need_debian "${LINT_TOOLS[@]}"; else need_debian; fi
+        need_go
         # It mostly waits for downloads.
         need_python &
         local installer=$!
@@ -71,7 +72,7 @@ rest_jobs() {
     wanted_job docs/ "examples in comments" nice -n 19 cargo test --workspace --locked --doc --no-fail-fast
     # Compiles them once, and not in each worker.
     ((${#wanted_subjects[@]} > 0)) || job "collecting tests/python" nice -n 19 "$PYTHON" -m pytest -qq -p no:cacheprovider --collect-only tests/python
-    if has_tier lints; then job "lints of scripts" nice -n 19 .ci/lint python shell javascript; fi
+    if has_tier lints; then job "lints of scripts" nice -n 19 .ci/lint python shell javascript golang; fi
     wait_for_jobs
 
     # It holds Cargo's lock, which nothing needs from here on.
