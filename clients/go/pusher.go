@@ -105,16 +105,26 @@ func (p *pusher) takeBatch() []*pendingPush {
 func (p *pusher) repair(pushes []*pendingPush, first error, isOwn bool) {
 	err := first
 	if !isOwn || !isAboutItem(first) {
+		var again request
+		if isOutage(first) {
+			again.earlier = first
+		}
 		p.repairs <- struct{}{}
-		err = p.try(pushes, request{earlier: first})
+		err = p.try(pushes, again)
 		<-p.repairs
 	}
 	if half := len(pushes) / 2; err != nil && half > 0 && isAboutItem(err) {
 		p.repair(pushes[:half], first, false)
 		p.repair(pushes[half:], first, false)
 	} else if err != nil {
-		for _, push := range pushes {
-			push.done <- err
+		// In an outage, only the time of the oldest is over, and of those that began with it.
+		last := pushes[0].deadline.Add(p.brokers.timeout / 50)
+		for len(pushes) > 0 && !(isOutage(err) && pushes[0].deadline.After(last)) {
+			pushes[0].done <- err
+			pushes = pushes[1:]
+		}
+		if len(pushes) > 0 {
+			p.repair(pushes, err, false)
 		}
 	}
 }

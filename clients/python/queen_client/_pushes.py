@@ -112,7 +112,7 @@ class Pusher:
         error = first if is_own and is_about_item(first) else None
         if not error:
             async with self._repairs:
-                error = await self._try(items, doubt=first)
+                error = await self._try(items, doubt=first if is_outage(first) else None)
         if error and is_about_item(error) and (half := len(items) // 2):
             for part in items[:half], items[half:]:
                 await self._repair(part, first, is_own=False)

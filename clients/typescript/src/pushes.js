@@ -14,6 +14,8 @@ const BATCH_ITEMS_MAX = 1000;
 const BATCH_BYTES_MAX = 256 << 10;
 // Of the batches that have failed, this many are sent at a time.
 const REPAIRS_MAX = 16;
+// Pushes that began within this share of the timeout give up together.
+const SAME_AGE_SHARE = 0.02;
 // A warning about a push is logged once for each queue. Beyond this many queues, all are forgotten.
 const WARNED_QUEUES_MAX = 1000;
 
@@ -84,7 +86,11 @@ export class Pusher {
       await this.#repair(items.slice(0, items.length >> 1), earlier, false);
       await this.#repair(items.slice(items.length >> 1), earlier, false);
     } else if (error) {
-      for (const item of items) item.reject(error);
+      // In an outage, only the time of the oldest is over.
+      const last = isOutage(error) ? items[0].began + this.#brokers.timeoutMs * SAME_AGE_SHARE : Infinity;
+      for (const item of items) if (item.began <= last) item.reject(error);
+      const younger = items.filter((item) => item.began > last);
+      if (younger.length) await this.#repair(younger, error, false);
     }
   }
 

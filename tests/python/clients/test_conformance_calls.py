@@ -170,3 +170,18 @@ def test_a_client_passes_over_a_broker_that_is_down_and_says_so(drive, common_br
         assert isinstance(result, str) or result.code == "no_reply"
         assert client.await_events("broker") == [{"event": "broker", "from": down, "to": common_broker.url}]
         assert drive(down, timeoutMs=200).failure(op, queue="q", payload=1).code == "unreachable"
+
+
+def test_with_spread_it_begins_at_any_of_its_urls_and_one_may_be_a_unix_socket(drive, tmp_path, tmp_path_factory):
+    path = tmp_path_factory.mktemp("s") / "s"
+    with Broker(tmp_path / "a", settings={"QUEEN_UNIX_SOCKET": str(path)}), Broker(tmp_path / "b") as other:
+        drive(f"unix://{path}").start("serve", queue="q")
+        served = set()
+        assert drive(f"unix://{path}").call(queue="q", payload=1, deadlineMs=LONG_MS) == 1
+
+        def has_been_at_both():
+            with drive([f"unix://{path}", other.url], spread=True) as client:
+                served.add(client.start("call", queue="q", payload=1, deadlineMs=500).exception() is None)
+            return len(served) == 2
+
+        eventually("a first call at each broker", has_been_at_both)

@@ -1,5 +1,8 @@
 """Durable queues in every client: pushes, workers, transactions, timers and dead letters."""
 
+import socket
+import time
+
 import pytest
 from conformance import LONG_MS, payloads
 from conftest import eventually
@@ -44,6 +47,19 @@ def test_a_refused_push_fails_no_other(driven, queue):
     assert [at for at, result in enumerate(results[:40]) if not isinstance(result, str)] == [11]
     assert [result.code for result in results[40:]] == ["queue_full"] * 8
     assert totals(driven, queue)["total"] == 39
+
+
+def test_a_push_has_its_whole_timeout_beside_an_older_one(drive):
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        client = drive(f"http://127.0.0.1:{silent.getsockname()[1]}", timeoutMs=3000)
+        assert client.failure("pop", queue="q", batch=-1).code == "invalid"
+        # The last two wait for their turn, and so share a batch.
+        for pause_s in 0.05, 0.05, 0.8:
+            client.start("push", queue="q", payload="older")
+            time.sleep(pause_s)
+        began = time.monotonic()
+        client.failure("push", queue="q", payload="younger")
+        assert time.monotonic() - began > 2.5
 
 
 def test_many_pushes_at_once_keep_their_order_also_with_a_delay(driven, queue):

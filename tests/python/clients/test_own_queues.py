@@ -3,9 +3,7 @@
 import asyncio
 import json
 import math
-import socket
 import ssl
-import time
 
 import pytest
 from conftest import eventually_async
@@ -36,19 +34,6 @@ async def test_the_warning_of_a_push_is_logged_once_for_each_queue(broker, caplo
         for queue in "first", "plain", "second", "first":
             await client.push(queue, 1)
     assert [record.args[0] for record in caplog.records if "Kafka's consumers" in record.message] == ["first", "second"]
-
-
-async def test_a_push_has_its_whole_timeout_beside_an_older_one():
-    async def seconds_until_failure(after_s):
-        await asyncio.sleep(after_s)
-        began = time.monotonic()
-        await failure(client.push("q", after_s))
-        return time.monotonic() - began
-
-    with socket.create_server(("127.0.0.1", 0)) as silent:
-        async with Client(f"http://127.0.0.1:{silent.getsockname()[1]}", timeout=3) as client:
-            # The last two wait for a lane, and so share a batch.
-            assert min(await asyncio.gather(*map(seconds_until_failure, (0, 0.05, 0.1, 0.9)))) > 2.5
 
 
 async def test_a_failed_message_returns_after_its_delay(broker):
