@@ -2,7 +2,7 @@
 # What ./test runs, in three tiers. `basic` has the libraries' unit tests and the end-to-end tests on SQLite. `crates` has the
 # other Rust tests that need no server, such as simulations. The `rest` completes --all.
 
-readonly LINT_TOOLS=(git npm shellcheck)
+readonly LINT_TOOLS=(git shellcheck)
 
 # A Python test that is not in --full and runs for this long hangs. It is ended and named.
 readonly HANGS_AFTER_S=420

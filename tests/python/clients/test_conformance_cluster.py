@@ -25,6 +25,12 @@ QUEUES = 3
 class Site(contextlib.ExitStack):
     def __init__(self, directory, database, proxy):
         super().__init__()
+        with contextlib.ExitStack() as on_failure:
+            on_failure.callback(self.close)
+            self._start(directory, database, proxy)
+            on_failure.pop_all()
+
+    def _start(self, directory, database, proxy):
         certify(directory)
         (directory / "names").write_text("subjectAltName=DNS:localhost,DNS:brokers,IP:127.0.0.1")
         openssl(directory, "x509", "-req", "-in", "broker.csr", "-CA", "ca.pem", "-CAkey", "ca.key", "-extfile", "names", "-out", "cert.pem")

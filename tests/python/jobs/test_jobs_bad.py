@@ -55,6 +55,32 @@ def test_a_job_that_always_comes_back_takes_turns_with_the_others(parallel):
     assert deliveries == {0: 11} | dict.fromkeys(range(1, 10), 1)
 
 
+def test_retries_take_turns_with_new_jobs_although_each_claim_first_loses_against_another_broker(job_pair):
+    first, second = (Parallel(jobs.url) for jobs in job_pair)
+    first.create().push_many(30)
+    first.ack_all(first.pop(batch=10), "retry")
+    attempts = []
+    for jobs in [first, second] * 6:
+        [job] = jobs.await_pop()
+        attempts.append(job["deliveryAttempt"])
+        jobs.ack(job)
+    assert 4 <= attempts.count(1) <= 8, attempts
+
+
+@pytest.mark.parametrize("batch", [1, 100, 500])
+def test_due_retries_fill_a_partition_that_has_nothing_new(job_store, batch):
+    jobs, held = Parallel(job_store.start().url).create(), BOUND - min(5 * batch, 600)
+    jobs.push_many(700 + held)
+    jobs.ack_all(jobs.pop(batch=700), "failed", retryAfterMs=2500)
+    assert len(jobs.pop(batch=held)) == held
+    eventually("the retries", lambda: jobs.unfinished()[2] == 700)
+    while held < BOUND:
+        wanted = min(batch, BOUND - held)
+        assert len(jobs.pop(batch=batch)) == wanted
+        held += wanted
+    assert jobs.pop() == []
+
+
 def test_healthy_jobs_pass_any_number_of_retries_which_outlast_a_kill_and_come_when_due(job_store):
     node, waiting = job_store.start(), 2 * BOUND + 500
     jobs = Parallel(node.url).create()
@@ -130,3 +156,16 @@ def test_a_job_beside_many_leases_takes_at_most_5_kb_of_wal(database, start_node
     wal_bytes = int(query(database, f"SELECT pg_current_wal_insert_lsn() - '{began}'")) // count
     record_property("bytes of WAL", wal_bytes)
     assert wal_bytes <= 5000
+
+
+@pytest.mark.usefixtures("own_server")
+def test_so_does_a_job_beside_many_leases_and_due_retries(database, start_node):
+    jobs, count = Parallel(start_node("http", DATABASE_URL=database).url).create(), 100
+    jobs.push_many(700 + 1600 + count)
+    jobs.ack_all(jobs.pop(batch=700), "failed", retryAfterMs=2500)
+    assert len(jobs.pop(batch=1600)) == 1600
+    eventually("the retries", lambda: jobs.unfinished()[2] == 700)
+    began = query(database, "SELECT pg_current_wal_insert_lsn()")
+    for _ in range(count):
+        jobs.ack(jobs.pop()[0])
+    assert int(query(database, f"SELECT pg_current_wal_insert_lsn() - '{began}'")) // count <= 5000

@@ -68,11 +68,18 @@ def test_on_a_queue_with_messages_it_sets_no_retention_and_says_so(control_site,
     assert configure(b, preset=preset) == configure(b, preset=preset, mode="replace") == (before, "")
 
 
+def test_a_retry_limit_beyond_the_delivery_limit_is_reported(control_site):
+    queue, _ = fresh(control_site)
+    configure(queue, preset="jobs")
+    assert [configure(queue, retryLimit=limit)[1] for limit in (9, 10)] == ["", "retryLimit (deliveryLimit ends the attempts first)"]
+
+
 def test_an_unknown_preset_is_refused_with_the_known_ones(control_site):
     queue, _ = fresh(control_site)
     for preset in "job", "", 1:
         answer = queue.send("POST", "configure", {"queue": queue.queue, "preset": preset})
         assert answer.status == 400 and '"jobs" or "events"' in answer.body["error"]
+    assert queue.send("POST", "configure", {"queue": queue.queue, "preset": "jobs", "options": {"preset": "events"}}).status == 400
     assert queue.send("GET", f"resources/queues/{queue.queue}").status == 404
 
 

@@ -141,6 +141,11 @@ fn reasons(asked: &OptionsPatch, now: &QueueOptions, broker: Broker) -> Vec<(&'s
             "it needs QUEEN_JOB_OPTIONS=true or the option jobOptions; backoffMs does not",
         ),
         ("retryDelay", is_on(asked.retry_delay_ms) && has_backoff, "backoffMs wins over it"),
+        (
+            "retryLimit",
+            is_set(asked.retry_limit) && (1..=now.retry_limit).contains(&now.delivery_limit),
+            "deliveryLimit ends the attempts first",
+        ),
         ("leaseMode", asked.has_message_leases == Change::Set(true) && !now.leases_messages(), NEEDS_SHARED_LEASES),
         (
             "jobOptions",

@@ -16,7 +16,7 @@ const EVENT_PARTITIONS: u32 = 8;
 
 /// The note for a call whose preset has left the retention as it was.
 pub(super) const RETENTION_WITHHELD: &str =
-    "retentionEnabled (a preset sets no retention on a queue that has messages)";
+    "retention of the preset (a preset sets no retention on a queue that has messages)";
 
 /// Adds a preset's options to a patch, except for its retention. What the patch says itself stays.
 pub(super) fn add_options(preset: Preset, patch: &mut OptionsPatch) {

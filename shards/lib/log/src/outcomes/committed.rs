@@ -153,6 +153,7 @@ impl<F: Feature> Core<F> {
                 self.cache[plan.partition].stale = true;
             }
         }
+        cursor.turn.written(now_us.is_some());
         if is_outdated {
             // An operator has changed the cursor, before or after this write.
             cursor.state = CursorState::Unread;

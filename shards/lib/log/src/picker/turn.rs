@@ -16,6 +16,8 @@ pub(crate) struct Turn {
     round: Range<u64>,
     /// Whether the next round has got its messages from the shelf.
     has_recalled: bool,
+    /// As it was before the claims that are not stored yet, if another broker's write may win over theirs.
+    before: Option<Box<Self>>,
 }
 
 impl Turn {
@@ -25,8 +27,8 @@ impl Turn {
     }
 
     /// Whether a full row has to shelve its retries, so that the next claim can have new messages.
-    pub(crate) fn wants_room(&self, ledger: &Ledger, now_us: i64) -> bool {
-        (self.favours_new || ledger.due(now_us).next().is_none())
+    pub(crate) fn wants_room(&self, ledger: &Ledger, has_new: bool, now_us: i64) -> bool {
+        (self.favours_new && has_new || ledger.due(now_us).next().is_none())
             && ledger.spans().iter().any(|span| span.hold.lease_id().is_none())
     }
 
@@ -50,6 +52,20 @@ impl Turn {
         let start = if self.is_in_round(ledger, now_us) { self.round.start } else { 0 };
         let ahead = ledger.due(now_us).filter(|span| span.to > start);
         ahead.map(|span| Span { from: span.from.max(start), ..span }).collect()
+    }
+
+    /// Prepares for a claim whose write may lose.
+    pub(crate) fn remember(&mut self) {
+        if self.before.is_none() {
+            self.before = Some(Box::new(self.clone()));
+        }
+    }
+
+    /// Takes the outcome of the cursor's write. Claims that have lost use up no turn, or two brokers could always skip the same one.
+    pub(crate) fn written(&mut self, is_stored: bool) {
+        if let Some(before) = self.before.take().filter(|_| !is_stored) {
+            *self = *before;
+        }
     }
 
     /// Notes a claim whose first and last messages bound these offsets. The ledger does not have it yet.

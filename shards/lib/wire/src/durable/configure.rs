@@ -24,7 +24,7 @@ pub struct Configure<'a> {
     pub queue: Cow<'a, str>,
     /// `"mode":"replace"`: options that are not named go back to their defaults.
     pub replace: bool,
-    /// `preset`, in the options or in the body itself; the one in the options wins.
+    /// `preset`, in the options or in the body itself.
     pub preset: Option<Preset>,
     /// `namespace`, in the options or in the body itself; the one in the options wins.
     pub namespace: Option<Given<Cow<'a, str>>>,
@@ -269,15 +269,14 @@ pub fn parse_configure(body: &[u8], context: impl Context) -> Result<Configure<'
             }
             let (namespace, task, is_events) = (top.namespace.clone(), top.task.clone(), top.is_events.clone());
             let options = nested?.unwrap_or(top);
+            let (own, beside) = (options.is_events.transpose()?.flatten(), is_events.transpose()?.flatten());
+            if own.zip(beside).is_some_and(|(own, beside)| own != beside) {
+                return Err(BodyError::wrong("preset", "the same in `options` and beside them"));
+            }
             Ok(Configure {
                 queue,
                 replace,
-                preset: options
-                    .is_events
-                    .or(is_events)
-                    .transpose()?
-                    .flatten()
-                    .map(|is_events| if is_events { Preset::Events } else { Preset::Jobs }),
+                preset: own.or(beside).map(|is_events| if is_events { Preset::Events } else { Preset::Jobs }),
                 namespace: options.namespace.or(namespace).transpose()?,
                 task: options.task.or(task).transpose()?,
                 has_message_leases: options.has_message_leases.transpose()?,

@@ -128,7 +128,8 @@ pub(super) fn pick_stored(
     if core.groups[group].is_paused() || new.start > new.end && !core.confirm_partition(key, partition) {
         return picked;
     }
-    let Some(retries) = core.retries_in_turn(key, cursor, &ledger, is_visible && !new.is_empty()) else {
+    let Some(retries) = core.retries_in_turn(key, cursor, &ledger, is_visible && !new.is_empty(), budget.records)
+    else {
         return picked;
     };
     for span in retries {

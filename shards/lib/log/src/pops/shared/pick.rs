@@ -75,7 +75,8 @@ impl<F: Feature> Core<F> {
         let (row, queue) = (&self.cache[partition], self.cache.queue_of(partition));
         let (new, takes_new) = (ledger.run_end()..row.readable_end(), self.groups[group].leases_messages(queue));
         let is_visible = self.groups[group].visible_us(new.start, row, queue) <= now_us;
-        for span in self.retries_in_turn(key, cursor, &ledger, takes_new && is_visible && !new.is_empty())? {
+        let has_new = takes_new && is_visible && !new.is_empty();
+        for span in self.retries_in_turn(key, cursor, &ledger, has_new, picker.left.messages)? {
             if picker.left.messages == 0 {
                 break;
             }

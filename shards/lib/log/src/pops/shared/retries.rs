@@ -39,13 +39,14 @@ impl<F: Feature> Core<F> {
         }
     }
 
-    /// The retries that a claim takes before new messages. Returns `None` while the operation waits.
+    /// The retries that a claim takes before new messages, of which it wants `wanted` in all. Returns `None` while the operation waits.
     pub(crate) fn retries_in_turn(
         &mut self,
         key: OpKey,
         cursor @ (group, partition): CursorKey,
         ledger: &Ledger,
         has_new: bool,
+        wanted: u64,
     ) -> Option<Vec<Span>> {
         let (row, now_us, room) = (&self.cache[partition], self.now_us(), ledger.room());
         let has_new = has_new && self.obstacle(key, &segments_from(row.id, ledger.run_end())).is_none();
@@ -54,13 +55,15 @@ impl<F: Feature> Core<F> {
         if room == 0
             && (has_new || due_shelf.is_some())
             && self.may_shelve(cursor, ledger)
-            && turn.wants_room(ledger, now_us)
+            && turn.wants_room(ledger, has_new, now_us)
         {
             self.join_for_shelf(key, cursor);
         } else if turn.skips_retries(ledger, has_new) {
             return Some(Vec::new());
         } else if let Some(shelf) = due_shelf.filter(|_| room > 0 && turn.may_recall(ledger, now_us)) {
-            self.recall(key, cursor, shelf, room.min(PAGE_MESSAGES), Vec::new());
+            // If they filled the row, the next claim of new messages would have to shelve them again.
+            let limit = room.div_ceil(2).max(wanted).min(room).min(PAGE_MESSAGES);
+            self.recall(key, cursor, shelf, limit, Vec::new());
         } else {
             return Some(turn.retries(ledger, now_us));
         }
@@ -69,8 +72,12 @@ impl<F: Feature> Core<F> {
 
     /// Notes a claim that is about to join its write, with the offsets from its first message to its last.
     pub(crate) fn pass_turn(&mut self, (group, partition): CursorKey, offsets: Range<u64>) {
-        let (ledger, now_us) = (self.ledger(group, partition), self.now_us());
-        self.groups[group].cursor(partition).turn.pass(&ledger, offsets, now_us);
+        let (ledger, now_us, may_lose) = (self.ledger(group, partition), self.now_us(), self.is_store_shared());
+        let turn = &mut self.groups[group].cursor(partition).turn;
+        if may_lose {
+            turn.remember();
+        }
+        turn.pass(&ledger, offsets, now_us);
     }
 
     /// Recalls those of these messages that are on a cursor's shelf, and returns `None` meanwhile. Afterwards it says whether the
