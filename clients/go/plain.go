@@ -35,7 +35,7 @@ func (p *plainResponse) readHead(reader *bufio.Reader) bool {
 			size, framings, isOK = int64(number), framings+1, isOK && err == nil
 		case "transfer-encoding":
 			framings, isOK = framings+1, isOK && string(value) == "chunked\r"
-		case "content-type", "date", "cache-control", "x-accel-buffering", "x-content-type-options":
+		case "content-type", "date", "cache-control", "x-accel-buffering":
 		default:
 			return false
 		}

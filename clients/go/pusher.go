@@ -20,6 +20,8 @@ const (
 	pushesMax, pushesBytesMax = 1000, 256 << 10
 	// Of the batches that have failed, this many are sent at a time.
 	repairsMax = 16
+	// Pushes that began within a fiftieth of the timeout give up together.
+	sameAgesPerTimeout = 50
 	// A warning about a push is logged once for each queue. Beyond this many queues, all are forgotten.
 	warnedQueuesMax = 1000
 )
@@ -113,8 +115,14 @@ func (p *pusher) repair(pushes []*pendingPush, first error, isOwn bool) {
 		p.repair(pushes[:half], first, false)
 		p.repair(pushes[half:], first, false)
 	} else if err != nil {
-		for _, push := range pushes {
-			push.done <- err
+		// In an outage, only the time of the oldest is over.
+		last := pushes[0].deadline.Add(p.brokers.timeout / sameAgesPerTimeout)
+		for len(pushes) > 0 && !(isOutage(err) && pushes[0].deadline.After(last)) {
+			pushes[0].done <- err
+			pushes = pushes[1:]
+		}
+		if len(pushes) > 0 {
+			p.repair(pushes, err, false)
 		}
 	}
 }
