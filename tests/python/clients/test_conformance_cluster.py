@@ -7,6 +7,7 @@ import json
 import signal
 import threading
 import time
+import urllib.error
 
 import pytest
 from balancers import FILES, Balancer, with_tls
@@ -47,6 +48,12 @@ class Site(contextlib.ExitStack):
     def client(self, language, urls):
         user = {"name": f"{language}-{len(self._exit_callbacks)}", "apiKey": True, "roles": ["read-write"]}
         key = self.operator.request(method="POST", route="access/users", body=user)["apiKey"]
+
+        def is_known_everywhere():
+            with contextlib.suppress(urllib.error.HTTPError):
+                return all(node.send("/api/v1/resources/queues", None, {"authorization": f"Bearer {key}"}) for node in self.nodes)
+
+        eventually("the user at each broker", is_known_everywhere)
         return self.enter_context(Driver(language, urls, caFile=self.ca, token=key))
 
     def restart(self, node):
@@ -142,3 +149,16 @@ def test_each_call_ends_in_its_own_reply_or_an_error_and_no_push_is_lost_or_doub
         for load in loads:
             load.check_pushes()
             record_property(load.name, f"{load.replies.total()} replies, {len(load.pushed)} pushes, errors: {dict(load.errors)}")
+
+
+def test_a_call_with_a_partition_is_served_or_told_that_its_worker_has_to_name_it(tmp_path, database):
+    with Site(tmp_path, database, None) as site:
+        for language in LANGUAGES:
+            client = site.client(language, site.urls)
+            client.start("serve", queue=language)
+            assert client.call(queue=language, payload="ready", deadlineMs=LONG_MS) == "ready"
+            calls = [{"queue": language, "partition": str(number), "payload": number, "deadlineMs": 1000} for number in range(60)]
+            results = client.all("call", calls)
+            failures = [result for result in results if isinstance(result, Failure)]
+            assert all(result == number for number, result in enumerate(results) if result not in failures)
+            assert failures and all("its worker has to name that too" in failure.message for failure in failures), (language, failures)

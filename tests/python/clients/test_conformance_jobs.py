@@ -37,11 +37,12 @@ def test_concurrent_pushes_share_a_few_connections(drive, broker):
 
 def test_a_refused_push_fails_no_other(driven, queue):
     driven.configure(queue=f"{queue}-small", options={"jobOptions": True, "maxSize": 3})
+    driven.pushMany(queue=f"{queue}-small", payloads=[1, 2, 3])
     pushes = [{"queue": queue, "payload": number} for number in range(40)]
     pushes[11]["partition"] = "p" * 5000
     results = driven.all("push", pushes + [{"queue": f"{queue}-small", "payload": 0}] * 8)
     assert [at for at, result in enumerate(results[:40]) if not isinstance(result, str)] == [11]
-    assert sorted("ok" if isinstance(result, str) else result.code for result in results[40:]) == ["ok"] * 3 + ["queue_full"] * 5
+    assert [result.code for result in results[40:]] == ["queue_full"] * 8
     assert totals(driven, queue)["total"] == 39
 
 
@@ -137,3 +138,25 @@ def test_any_route_can_be_reached_with_the_clients_errors(driven, queue):
     assert driven.failure("request", method="GET", route="x HTTP/1.1\r\nx: y").code == "invalid"
     driven.configure(queue=queue, options={"retryLimitt": 1})
     driven.await_log("retryLimitt")
+
+
+def test_with_the_preset_twenty_jobs_from_before_the_workers_start_run_at_once(driven, queue):
+    driven.configure(queue=queue, options={"preset": "jobs"})
+    driven.pushMany(queue=queue, payloads=[{"sleepMs": LONG_MS, "n": number} for number in range(20)])
+    for _ in range(20):
+        driven.start("work", queue=queue, group="workers")
+    assert sorted(payload["n"] for payload in payloads(driven.await_events("started", 20))) == list(range(20))
+    assert not driven.of("ended")
+
+
+@pytest.mark.full
+def test_with_the_preset_a_job_that_kills_its_workers_becomes_a_dead_letter(driven, drive, common_broker, queue):
+    driven.configure(queue=queue, options={"preset": "jobs"})
+    driven.push(queue=queue, payload={"exit": True})
+    for _ in range(10):
+        worker = drive(common_broker.url)
+        worker.start("work", queue=queue, leaseMs=1000)
+        worker.process.wait(LONG_MS / 1000)
+    driven.start("work", queue=queue)
+    eventually("the dead letter", lambda: driven.deadLetters(queue=queue))
+    assert not driven.of("started")
