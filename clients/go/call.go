@@ -20,7 +20,8 @@ type CallOptions struct {
 
 // pendingCall belongs to its pool from `start` until `done` has its outcome, and for good once it is abandoned.
 type pendingCall struct {
-	queue string
+	queue        string
+	hasPartition bool
 	// Its members without the id and the deadline, and in the end its reply.
 	text     []byte
 	deadline time.Time
@@ -69,7 +70,7 @@ func (call *pendingCall) encode(queue string, payload any, o *CallOptions) (err 
 	if len(o.Headers) > 0 {
 		text, _ = appendJSON(append(text, `,"headers":`...), o.Headers) // Strings can always be encoded.
 	}
-	call.queue = queue
+	call.queue, call.hasPartition = queue, o.Partition != ""
 	call.text, err = appendJSON(append(text, `,"payload":`...), payload)
 	return err
 }
@@ -120,7 +121,11 @@ func giveUp(ctx context.Context, p *pool, call *pendingCall, last error) error {
 	case !isLate:
 		return cancelled(ctx, last)
 	case wasOpen:
-		return (&outcome{Status: 504, Code: "no_reply", Reason: "timeout", Error: "no reply arrived in time"}).asError()
+		late := outcome{Status: 504, Code: "no_reply", Reason: "timeout", Error: "no reply arrived in time"}
+		if call.hasPartition {
+			late.Error += "; the call names a partition, and in a cluster its worker has to name that too"
+		}
+		return late.asError()
 	}
 	return errNotTaken()
 }
