@@ -20,6 +20,8 @@ const (
 	pushesMax, pushesBytesMax = 1000, 256 << 10
 	// Of the batches that have failed, this many are sent at a time.
 	repairsMax = 16
+	// Pushes that began within a fiftieth of the timeout give up together.
+	sameAgesPerTimeout = 50
 	// A warning about a push is logged once for each queue. Beyond this many queues, all are forgotten.
 	warnedQueuesMax = 1000
 )
@@ -105,20 +107,16 @@ func (p *pusher) takeBatch() []*pendingPush {
 func (p *pusher) repair(pushes []*pendingPush, first error, isOwn bool) {
 	err := first
 	if !isOwn || !isAboutItem(first) {
-		var again request
-		if isOutage(first) {
-			again.earlier = first
-		}
 		p.repairs <- struct{}{}
-		err = p.try(pushes, again)
+		err = p.try(pushes, request{earlier: first})
 		<-p.repairs
 	}
 	if half := len(pushes) / 2; err != nil && half > 0 && isAboutItem(err) {
 		p.repair(pushes[:half], first, false)
 		p.repair(pushes[half:], first, false)
 	} else if err != nil {
-		// In an outage, only the time of the oldest is over, and of those that began with it.
-		last := pushes[0].deadline.Add(p.brokers.timeout / 50)
+		// In an outage, only the time of the oldest is over.
+		last := pushes[0].deadline.Add(p.brokers.timeout / sameAgesPerTimeout)
 		for len(pushes) > 0 && !(isOutage(err) && pushes[0].deadline.After(last)) {
 			pushes[0].done <- err
 			pushes = pushes[1:]
