@@ -107,8 +107,12 @@ func (p *pusher) takeBatch() []*pendingPush {
 func (p *pusher) repair(pushes []*pendingPush, first error, isOwn bool) {
 	err := first
 	if !isOwn || !isAboutItem(first) {
+		var again request
+		if isOutage(first) {
+			again.earlier = first
+		}
 		p.repairs <- struct{}{}
-		err = p.try(pushes, request{earlier: first})
+		err = p.try(pushes, again)
 		<-p.repairs
 	}
 	if half := len(pushes) / 2; err != nil && half > 0 && isAboutItem(err) {

@@ -143,7 +143,8 @@ class Channel:
         """Gives the open calls a response to arrive in, once there is a valid token."""
         failure = await self._pool.brokers.token.renew(refused, error, is_first=True)
         if failure and failure.status == 401:
-            return self.connection.close(failure)
+            # These calls may have run, so they must not be sent again with another token.
+            return self.connection.close(Error(failure.code, failure.message, failure.status))
         if failure or not is_first:
             await asyncio.sleep(SWEEP_S)
         if self.open and not self.connection.awaited and not self.connection.error:
