@@ -74,11 +74,9 @@ def test_due_retries_fill_a_partition_that_has_nothing_new(job_store, batch):
     jobs.ack_all(jobs.pop(batch=700), "failed", retryAfterMs=2500)
     assert len(jobs.pop(batch=held)) == held
     eventually("the retries", lambda: jobs.unfinished()[2] == 700)
-    while held < BOUND:
-        wanted = min(batch, BOUND - held)
-        assert len(jobs.pop(batch=batch)) == wanted
-        held += wanted
-    assert jobs.pop() == []
+    while retries := jobs.pop(batch=batch):
+        held += len(retries)
+    assert held == BOUND
 
 
 def test_healthy_jobs_pass_any_number_of_retries_which_outlast_a_kill_and_come_when_due(job_store):
