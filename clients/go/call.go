@@ -94,7 +94,8 @@ func (c *Client) complete(ctx context.Context, call *pendingCall) (err error) {
 			}
 		}
 		if err != nil && hasStatus(err, 401) && detail(err).isResponse {
-			if err, hasRenewed = b.renewToken(ctx, call.deadline, token, err, !hasRenewed), true; err == nil {
+			// If `token` is empty, the first one was fetched after this attempt began. It is not known to be refused.
+			if err, hasRenewed = b.renewToken(ctx, call.deadline, token, err, !hasRenewed), token != ""; err == nil {
 				continue
 			}
 		}

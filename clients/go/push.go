@@ -7,6 +7,7 @@ import (
 	"crypto/rand"
 	"fmt"
 	"time"
+	"unicode/utf8"
 )
 
 const (
@@ -134,10 +135,15 @@ func (c *Client) prepare(ctx context.Context, push Push) Push {
 	return push
 }
 
-// encode returns an item of a push or, with a delay, a timer. That is named after its message, so that a repeat replaces it.
+// encode returns an item of a push or, with a delay, a timer. That is named after its message and that one's partition, so that
+// only a repeat replaces it.
 func (p Push) encode() ([]byte, error) {
+	// JSON would make different ones equal.
+	if !utf8.ValidString(p.Queue) || !utf8.ValidString(p.Partition) || !utf8.ValidString(p.TransactionID) {
+		return nil, invalid("the queue, the partition and the transaction id must be UTF-8")
+	}
 	if p.Delay != 0 {
-		return p.encodeTimer(p.TransactionID)
+		return p.encodeTimer(fmt.Sprintf("push:%d:%s:%s", len(p.Partition), p.Partition, p.TransactionID))
 	}
 	return appendJSON(nil, struct {
 		Queue         string            `json:"queue"`

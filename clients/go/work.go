@@ -101,6 +101,10 @@ func (w *consumer) handle(run context.Context, message *Message) {
 	}()
 	failure := w.outcome(ctx, message)
 	end(nil)
+	// The handler may have stopped for that reason, so its message has neither succeeded nor failed.
+	if context.Cause(ctx) == ErrLeaseLost {
+		return
+	}
 	if failure != nil {
 		log.Error("a handler has failed", "queue", w.queue, "id", message.ID, "error", failure)
 	}

@@ -39,12 +39,13 @@ def item_of(push: Push) -> dict[str, Any]:
 
 
 def timer_of(push: Push, key: str | None = None) -> dict[str, Any]:
-    """Without a key, it is named after its message, so that a repeat replaces it."""
+    """Without a key, it is named after its message and that one's partition, so that only a repeat replaces it."""
     txn, delay_s = _id_of(push), check.seconds("delay", push.delay or 0, 0, DELAY_MAX_S)
+    partition = push.partition or ""
     return given(
         op="schedule",
         queue=push.queue,
-        timerKey=txn if key is None else key,
+        timerKey=f"push:{len(partition)}:{partition}:{txn}" if key is None else key,
         partition=push.partition,
         delayMs=math.ceil(delay_s * 1000),
         txn=txn,
@@ -66,6 +67,8 @@ def ack_of(message: Message, status: str, error: str | None = None, retry_after_
 
 
 def _id_of(push: Push) -> str:
+    if not isinstance(push.queue, str):
+        raise TypeError(f"`queue` must be a string, not {type(push.queue).__name__}")
     if push.transaction_id == "":
         raise ValueError("`transaction_id` is empty")
     return _uuid7() if push.transaction_id is None else push.transaction_id

@@ -370,7 +370,8 @@ class Caller:
             except Error as failure:
                 error: Error | None = failure
                 if failure.status == 401 and failure._is_response:
-                    error, has_renewed = await token.renew(header, failure, not has_renewed), True
+                    # Without a header, the first token was fetched after this attempt began. It is not known to be refused.
+                    error, has_renewed = await token.renew(header, failure, not has_renewed), bool(header)
                 if error:
                     failures += 1
                     pause_s = self._brokers.backoff_s(failures, error)

@@ -1,6 +1,7 @@
 """The public API. It adds calls and workers to the operations on queues."""
 
 import asyncio
+import inspect
 import math
 import random
 import signal
@@ -49,7 +50,9 @@ class Client(Durable):
         headers: Callable[[], Mapping[str, str] | None] | None = None,
         on_broker_change: Callable[[str, str], object] | None = None,
     ) -> None:
-        shared_token = Token(token)
+        if inspect.iscoroutinefunction(on_broker_change):
+            raise TypeError("`on_broker_change` must be a plain function")
+        shared_token = Token(token, timeout)
         addresses = [Address(url, shared_token, tls) for url in ([urls] if isinstance(urls, str) else urls)]
         if not addresses:
             raise ValueError("`urls` is empty")

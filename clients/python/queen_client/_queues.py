@@ -12,7 +12,7 @@ from ._bodies import ack_of, given, item_of, segment, target_of, timer_of
 from ._brokers import Brokers
 from ._error import Error
 from ._message import Message, Push
-from ._pushes import Pusher
+from ._pushes import BATCH_BYTES_MAX, Pusher
 from ._wire import ANY, decode, encode
 
 T = TypeVar("T")
@@ -91,6 +91,8 @@ class Queues:
     ) -> list[str]:
         """Stores messages in this order, and returns their transaction ids. After an error, the first of them may be stored."""
         self._bound()
+        if isinstance(payloads, str | bytes | Mapping):
+            raise TypeError("`payloads` is a single payload; use `push`, or put it into a list")
         headers = self._headers(headers)
         pushes = [Push(queue, payload, partition, headers, None, delay) for payload in payloads]
         if delay is None:
@@ -98,8 +100,9 @@ class Queues:
             await self._pusher.push_in_order(queue, [encode(item) for item in items])
             return [item["transactionId"] for item in items]
         timers = [timer_of(push) for push in pushes]
-        for first in range(0, len(timers), TIMERS_MAX):
-            await self._schedule(timers[first : first + TIMERS_MAX])
+        count = max(1, min(TIMERS_MAX, BATCH_BYTES_MAX // max((len(timer["payload"]) for timer in timers), default=1)))
+        for first in range(0, len(timers), count):
+            await self._schedule(timers[first : first + count])
         return [timer["txn"] for timer in timers]
 
     async def pop(

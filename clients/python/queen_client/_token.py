@@ -10,8 +10,8 @@ TokenSource = str | Callable[[], str | Awaitable[str]] | None
 
 
 class Token:
-    def __init__(self, source: TokenSource) -> None:
-        self._ask = source if callable(source) else None
+    def __init__(self, source: TokenSource, timeout_s: float) -> None:
+        self._ask, self._timeout_s = source if callable(source) else None, timeout_s
         # The line that each request has.
         self.header = _header(source) if isinstance(source, str) else b""
         # Whether a broker has accepted one.
@@ -53,7 +53,7 @@ class Token:
         assert self._ask
         try:
             token = self._ask()
-            self.header = _header(await token if inspect.isawaitable(token) else token)
+            self.header = _header(await asyncio.wait_for(token, self._timeout_s) if inspect.isawaitable(token) else token)
         except Exception as cause:
             raise Error("token_unavailable", f"the function for the token has failed: {cause!r}") from cause
 

@@ -54,6 +54,9 @@ class Consumer:
             if message._state.is_settled:
                 if error:
                     log.error("the handler of %r has failed after its ack", self.queue, exc_info=error)
+            elif message.lease_lost.is_set():
+                # The handler may have stopped for that reason, so its message has neither succeeded nor failed.
+                pass
             elif error is None:
                 await self.queues.ack(message)
             else:
@@ -79,8 +82,14 @@ class Consumer:
         return asyncio.CancelledError() if handling.cancelled() else handling.exception()
 
     async def _call_handler(self, message: Message) -> None:
-        if inspect.isawaitable(result := self.handler(message)):
-            await result
+        try:
+            if inspect.isawaitable(result := self.handler(message)):
+                await result
+            elif inspect.isgenerator(result) or inspect.isasyncgen(result):
+                raise TypeError("the handler has a `yield`, so it has not run")
+        finally:
+            # One that has blocked the loop beyond its lease has finished all the same.
+            message._state.is_handled = True
 
     async def _renew(self, message: Message) -> None:
         ends = monotonic() + self.lease_s

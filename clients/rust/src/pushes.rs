@@ -135,8 +135,10 @@ impl Client {
             Some(delay) if delay > DELAY_MAX => return Err(Error::invalid_input("the delay is longer than 90 days")),
             Some(delay) => {
                 let payload = serde_json::to_vec(&payload).map_err(Error::invalid_input)?;
-                // Without a key, it is named after its message, so that a repeat replaces it.
-                append(&mut json, r#","op":"schedule","timerKey":"#, key.unwrap_or(&id));
+                // Without a key, it is named after its message and that one's partition, so that only a repeat replaces it.
+                let partition = options.partition.unwrap_or_default();
+                let key = key.map_or_else(|| format!("push:{}:{partition}:{id}", partition.len()), str::to_owned);
+                append(&mut json, r#","op":"schedule","timerKey":"#, &key);
                 append(&mut json, r#","txn":"#, &id);
                 append(&mut json, r#","delayMs":"#, delay.as_nanos().div_ceil(1_000_000) as u64);
                 append(&mut json, r#","payload":"#, base64(&payload));

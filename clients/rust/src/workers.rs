@@ -78,7 +78,8 @@ impl Client {
             let result = handling.await.inspect_err(|error| warn!(queue, id, error, "a handler has failed"));
             is_handled.store(true, Relaxed);
             match result {
-                _ if message.is_settled() => Ok(()),
+                // A handler may have stopped because its lease is lost, so its message has neither succeeded nor failed.
+                _ if message.is_settled() || message.is_lease_lost() => Ok(()),
                 Ok(()) => self.ack(message).await,
                 Err(error) => self.nack(message, &error[..error.floor_char_boundary(4096)], None).await,
             }

@@ -33,12 +33,13 @@ export function itemOf(push) {
   return { id, json: withMember({ queue, partition, transactionId: id, headers: push.headers }, "payload", encode(push.payload)) };
 }
 
-/** Without a key, it is named after its message, so that a repeat replaces it. @param {Push} push @param {string} [key] */
+/** Without a key, it is named after its message and that one's partition, so that only a repeat replaces it. @param {Push} push @param {string} [key] */
 export function timerOf(push, key) {
   const { queue, partition, id } = namesOf(push);
   const delayMs = check.ms("delayMs", push.delayMs, 0, DELAY_MAX_MS);
   const payload = Buffer.from(encode(push.payload)).toString("base64");
-  return { op: "schedule", queue, timerKey: key ?? id, partition, delayMs, txn: id, payload, headers: push.headers };
+  const timerKey = key ?? `push:${partition?.length ?? 0}:${partition ?? ""}:${id}`;
+  return { op: "schedule", queue, timerKey, partition, delayMs, txn: id, payload, headers: push.headers };
 }
 
 /** How many of the first items fit into a batch. It takes at least one. @template T @param {T[]} items @param {(item: T) => string} jsonOf @param {number} bytesMax */

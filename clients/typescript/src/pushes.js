@@ -11,7 +11,7 @@ import { Semaphore, abortable } from "./waiting.js";
 // One batch fills while the other is committed.
 const LANES = 2;
 const BATCH_ITEMS_MAX = 1000;
-const BATCH_BYTES_MAX = 256 << 10;
+export const BATCH_BYTES_MAX = 256 << 10;
 // Of the batches that have failed, this many are sent at a time.
 const REPAIRS_MAX = 16;
 // Pushes that began within this share of the timeout give up together.

@@ -1,10 +1,10 @@
 // The operations on queues: push, pop and ack, and for durable ones options, timers, transactions and dead letters. api.d.ts describes them.
 import { performance } from "node:perf_hooks";
-import { encode, itemOf, targetOf, timerOf, withMember } from "./bodies.js";
+import { encode, fitting, itemOf, targetOf, timerOf, withMember } from "./bodies.js";
 import * as check from "./check.js";
 import { QueenError } from "./errors.js";
 import { ackOf, headersOf, leaseOf, messagesOf, popTarget } from "./messages.js";
-import { Pusher } from "./pushes.js";
+import { BATCH_BYTES_MAX, Pusher } from "./pushes.js";
 import { Semaphore } from "./waiting.js";
 /** @import { Client as Api, Message, MessageHeaders, Push } from "./api.js" */
 /** @import { Brokers } from "./brokers.js" */
@@ -166,8 +166,8 @@ export class Queues {
 
   /** Returns their transaction ids. @param {ReturnType<typeof timerOf>[]} timers @param {Signal} signal */
   async #schedule(timers, signal) {
-    for (let first = 0; first < timers.length; first += TIMERS_MAX) {
-      const body = JSON.stringify({ operations: timers.slice(first, first + TIMERS_MAX) });
+    for (const left = [...timers]; left.length; ) {
+      const body = JSON.stringify({ operations: left.splice(0, fitting(left, (timer) => timer.payload, BATCH_BYTES_MAX, TIMERS_MAX)) });
       await this.#post("timers", body, true, signal, (it) => this.#pusher.warn(timers[0].queue, it.results[0]));
     }
     return timers.map((timer) => timer.txn);

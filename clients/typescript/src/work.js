@@ -1,6 +1,6 @@
 // A worker on a durable queue. It pops single messages, because an ack may complete earlier ones of its partition.
 import { performance } from "node:perf_hooks";
-import { inspect } from "node:util";
+import { inspect, types } from "node:util";
 import { escaped } from "./bodies.js";
 import { QueenError, own } from "./errors.js";
 import { leaseOf, messagesOf, popTarget } from "./messages.js";
@@ -59,16 +59,19 @@ export class Consumer {
     const handling = new AbortController();
     const renewing = new AbortController();
     let isHandled = false;
+    let isLost = false;
     void this.#renewUntilLost(message, renewing.signal).then(() => {
       // The ack reports a lease that is lost after the handler's end.
       if (isHandled || lease.isSettled) return;
       log.warn(`the lease on message ${message.id} of ${this.#name} is lost, and its handler still runs`);
+      isLost = true;
       handling.abort(new QueenError("lease_lost", "the lease could not be renewed"));
     });
     const failure = await this.#runHandler(message, handling, abandoned).then(() => undefined, (error) => ({ error }));
     isHandled = true;
     try {
-      if (abandoned.aborted) return;
+      // A handler may have stopped because its lease is lost, so its message has neither succeeded nor failed.
+      if (abandoned.aborted || isLost) return;
       if (failure) log.error(`the handler of ${this.#name} has failed${lease.isSettled ? " after its ack" : ""}`, failure.error);
       if (lease.isSettled) return;
       await (failure ? this.#client.nack(message, nackOptionsOf(failure.error)) : this.#client.ack(message));
@@ -91,7 +94,8 @@ export class Consumer {
     const timer = limitMs && setTimeout(() => giveUp(new DOMException(`the handler has exceeded its time limit of ${limitMs} ms`, "TimeoutError")), limitMs);
     const forget = onAbort(abandoned, () => giveUp(abandoned.reason));
     try {
-      await abortable(Promise.resolve(handler(message, { signal: handling.signal })), waiting.signal);
+      const result = await abortable(Promise.resolve(handler(message, { signal: handling.signal })), waiting.signal);
+      if (types.isGeneratorObject(result)) throw new TypeError("the handler is a generator, so it has not run");
     } finally {
       clearTimeout(timer);
       forget();

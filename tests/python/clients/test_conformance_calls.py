@@ -1,5 +1,6 @@
 """Calls and `serve` in every client."""
 
+import os
 import time
 
 from balancers import FILES, Balancer
@@ -103,6 +104,20 @@ def test_quick_handlers_get_whole_batches(drive, broker):
     page = Caller(broker.url, None).ok("GET", "/metrics/prometheus").splitlines()
     exchanges = [float(line.split()[-1]) for line in page if "_count{" in line and '"exchange' in line]
     assert 0 < sum(exchanges) < 500
+
+
+def test_a_call_goes_on_with_the_next_token_if_the_first_is_refused(drive, tmp_path):
+    path, good = tmp_path / "token", token(sub="ann", role="read-write")
+    with Broker(tmp_path / "data", settings={"JWT_ENABLED": "true", "JWT_SECRET": SECRET}) as broker:
+        drive(broker.url, token=good).start("serve", queue="q")
+        os.mkfifo(path)
+        called = drive(broker.url, tokenFile=path).start("call", queue="q", payload=1)
+        # Only the first read gets what is written to the pipe.
+        with path.open("w") as first:
+            path.unlink()
+            path.write_text(good)
+            first.write("wrong")
+        assert called.result() == 1
 
 
 def test_an_expired_token_is_replaced_and_open_calls_survive_that(drive, tmp_path):

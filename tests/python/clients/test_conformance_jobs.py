@@ -1,5 +1,6 @@
 """Durable queues in every client: pushes, workers, transactions, timers and dead letters."""
 
+import signal
 import socket
 import time
 
@@ -72,6 +73,13 @@ def test_many_pushes_at_once_keep_their_order_also_with_a_delay(driven, queue):
     assert driven.pushMany(queue=queue, payloads=[]) == []
 
 
+def test_a_delayed_push_replaces_only_its_own_repeat(driven, queue):
+    driven.schedule(queue=queue, key="id", payload="timer", delayMs=LONG_MS)
+    for partition in "a", "b", "b":
+        driven.push(queue=queue, partition=partition, payload=partition, transactionId="id", delayMs=LONG_MS)
+    assert len(driven.request(method="GET", route=f"timers/{queue}")["rows"]) == 3
+
+
 def test_a_timer_fires_unless_it_is_replaced_or_cancelled(driven, queue):
     driven.push(queue=queue, payload="next hour", delayMs=3_600_000)
     for key in "replaced", "cancelled":
@@ -136,6 +144,20 @@ def test_a_handler_learns_that_its_lease_is_lost_which_is_logged(driven, queue):
     driven.request(method="POST", route=f"consumer-groups/g/queues/{queue}/seek", body={"toEnd": True})
     assert driven.await_events("ended")[0]["why"] == "leaseLost"
     driven.await_log("is lost")
+
+
+def test_a_job_whose_handler_stops_for_a_lost_lease_comes_again(drive, broker):
+    client = drive(broker.url)
+    client.configure(queue="q", options={"preset": "jobs"})
+    client.push(queue="q", payload={"sleepMs": 3 * LONG_MS})
+    client.start("work", queue="q", leaseMs=1000)
+    client.await_events("started")
+    broker.process.send_signal(signal.SIGSTOP)
+    try:
+        assert client.await_events("ended")[0]["why"] == "leaseLost"
+    finally:
+        broker.process.send_signal(signal.SIGCONT)
+    assert client.await_events("started", 2)[1]["attempts"] == 2
 
 
 def test_a_handler_that_hangs_is_cancelled_at_its_time_limit_and_its_job_fails(driven, queue):

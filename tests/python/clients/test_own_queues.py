@@ -6,7 +6,7 @@ import math
 import ssl
 
 import pytest
-from conftest import eventually_async
+from conftest import eventually_async, eventually_awaited
 from own_client import LONG_S, echo, failure, mock_broker, patient, post, response, running, status_becomes
 from queen_client import Client, Error, _queues
 
@@ -125,6 +125,20 @@ async def test_the_broker_accepts_the_renewal_of_a_live_lease_only(broker):
         assert await _queues.renew(client._brokers, message, 7200, LONG_S)
         await client.ack(message)
         assert not await _queues.renew(client._brokers, message, 7200, LONG_S)
+
+
+async def test_a_mistake_in_one_operation_costs_no_other_message(broker, caplog):
+    async def generator(message):
+        yield message
+
+    async with patient(broker.url) as client:
+        results = await asyncio.gather(client.push("q", 1), client.push({}, "q"), client.push_many("q", "abc"), return_exceptions=True)
+        assert list(map(type, results)) == [str, TypeError, TypeError]
+        async with running(client.work("q", generator)):
+            await eventually_awaited("the dead letter", lambda: client.dead_letters("q"))
+        assert "has a `yield`" in caplog.text
+    async with Client(broker.url, token=asyncio.Event().wait, timeout=0.2) as client:
+        assert (await failure(client.push("q", 1))).code == "token_unavailable"
 
 
 async def test_wrong_arguments_are_named(broker):
