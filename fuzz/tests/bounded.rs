@@ -324,7 +324,7 @@ fn requests_and_answers_of_homes_stay_the_same_when_they_are_sent_again() {
     let push = b"\x01tenant-sixteen-b\x01\x01q\x01p\x03\0\x011\0\0\0\x07\x02\x01\x04\0\0\0\0";
     let pop = b"\x02tenant-sixteen-b\0\x01q\x01g\x01\0\x01\x64\0\0\x01\x01\0\0\0\0\0\x07\x02\0\x01\x01\0\x03\0\0";
     let popped =
-        b"\x02tenant-sixteen-b\x01g\0\x01\x01q\x01ppartition-id-16b\x01\0\0\0\0\0\0\x01\x05\x02\x03\0\x011\0\0\0\0";
+        b"\x02tenant-sixteen-b\x01g\0\x01\x01q\x01ppartition-id-16b\x01\0\0\0\0\0\0\x01\x05\x02\x03\0\x011\0\0\0\0\0";
     assert!(HomeAsk::read(push).and(HomeAsk::read(pop)).and(HomeAnswer::read(popped)).is_some());
     run(queen_fuzz::homes, &[push, pop, popped, b"\x03\x01\0\0\0\0\x01"], &[b"\0", b"\x01", b"\xff\xff\xff\xff\x0f"]);
 }

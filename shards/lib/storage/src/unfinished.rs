@@ -161,11 +161,12 @@ pub async fn count_in_queue<D: FacadeQueries>(
     Ok(Some(leased_partitions))
 }
 
-/// Completes the positions of one group, or of all.
+/// Completes the positions of one group, or of all. With `sets_ages`, those count from the oldest message that does not wait for its retry.
 pub async fn count_in_positions<'a, D: FacadeQueries>(
     db: &D,
     group: Option<&str>,
     rows: impl Iterator<Item = &'a mut GroupPosition>,
+    sets_ages: bool,
 ) -> Result<(), D::Error> {
     let mut wanted = HashMap::new();
     for row in rows.filter(|row| row.unfinished != Unfinished::NONE) {
@@ -176,7 +177,9 @@ pub async fn count_in_positions<'a, D: FacadeQueries>(
     for (held, lag) in held_with_lags(db, partitions, group).await? {
         if let Some(row) = wanted.remove(&(held.partition, held.group)) {
             (row.is_leased, row.unfinished) = (held.processing > 0, held.unfinished);
-            (row.oldest_us, row.age_us) = lag.map_or((None, None), |lag| (lag.oldest_us, lag.age_us));
+            if sets_ages {
+                (row.oldest_us, row.age_us) = lag.map_or((None, None), |lag| (lag.oldest_us, lag.age_us));
+            }
         }
     }
     Ok(())

@@ -68,7 +68,7 @@ fn additive_migrations_keep_the_version_of_the_schema() {
     let database = TestDatabase::new();
     older_schema(&database);
     assert_eq!(features_at_boot(&database, Features::ALL), Features::NONE);
-    assert_eq!(database.sql("SELECT version, additions FROM queen.state"), "3|33");
+    assert_eq!(database.sql("SELECT version, additions FROM queen.state"), "3|35");
     assert_eq!(database.sql("SELECT count(*) FROM queen.feature"), "0");
     database.sql("UPDATE queen.state SET additions = 99");
     assert!(open(config_for(&database)).declarations.is_some(), "additions of a newer broker are accepted");

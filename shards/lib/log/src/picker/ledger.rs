@@ -224,8 +224,8 @@ impl Ledger {
         for Span { from, to, failures, expiries, hold } in
             Arc::make_mut(&mut self.spans).extract_if(.., |span| is_meant(span))
         {
-            // Those that are due go behind the others that are.
-            let due_us = hold.due_us().max(now_us);
+            // One that was recalled in vain keeps its place. Those without a delay go behind all that are due.
+            let due_us = if let Hold::Delayed(until_us) = hold { until_us } else { hold.due_us().max(now_us) };
             put.extend((from..to).map(|offset| Shelved { offset, due_us, failures, expiries }));
             (shelf.first, shelf.due_us) = (shelf.first.min(from), shelf.due_us.min(due_us));
         }

@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// Raised by any change here, except to a [`Pulse`].
-pub const FORMAT: u8 = 1;
+pub const FORMAT: u8 = 2;
 
 const PULSE: u8 = 0;
 const PUSH: u8 = 1;

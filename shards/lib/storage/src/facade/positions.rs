@@ -212,7 +212,7 @@ async fn lay_over<D: FacadeQueries>(
 /// Reads a page of positions, with what their spans hold.
 pub async fn list<D: FacadeQueries>(db: &D, page: &PositionsPage) -> Result<Positions, D::Error> {
     let mut positions = read(db, page).await?;
-    count_in_positions(db, page.group.as_deref(), positions.rows.iter_mut()).await?;
+    count_in_positions(db, page.group.as_deref(), positions.rows.iter_mut(), true).await?;
     Ok(positions)
 }
 
@@ -263,7 +263,7 @@ pub async fn undelivered<D: FacadeQueries>(db: &D, list: &ListUndelivered) -> Re
         }
     }
     // A replay with a live lease has not stalled.
-    count_in_positions(db, None, found.rows.iter_mut().filter(|row| row.pending > 0)).await?;
+    count_in_positions(db, None, found.rows.iter_mut().filter(|row| row.pending > 0), false).await?;
     Ok((now_us, found))
 }
 

@@ -97,6 +97,8 @@ fn jobs_that_always_come_back_hold_up_neither_new_jobs_nor_other_retries() {
         for (mut node, last) in with_job_control(bad + 10 * batch) {
             let mut deliveries = vec![0; (bad + 10 * batch) as usize];
             for _ in 0..8 * (bad / batch + 10) {
+                // The shelf is in the order of time.
+                node.now_us += 1000;
                 let popped = take(&mut node, last, batch);
                 offsets(&popped).into_iter().for_each(|offset| deliveries[offset as usize] += 1);
                 // The healthy ones need a second attempt.
