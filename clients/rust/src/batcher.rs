@@ -6,7 +6,6 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
 };
 
 use serde::Deserialize;
@@ -30,8 +29,8 @@ const BATCH_BYTES_MAX: usize = 256 << 10;
 const REPAIRS_MAX: usize = 16;
 const OPEN_BYTES_MAX: usize = 64 << 20;
 const OPEN_PUSHES_MAX: usize = 65_536;
-/// A push that has more time left than this does not fail with an older one of its batch.
-const RETRY_MIN: Duration = Duration::from_secs(1);
+/// Pushes that began within a fiftieth of the timeout give up together.
+const SAME_AGES_PER_TIMEOUT: u32 = 50;
 
 /// What the broker says of one push.
 #[derive(Default, Deserialize)]
@@ -153,7 +152,8 @@ impl Batcher {
                     parts.extend([items.split_off(items.len() / 2), items]);
                 }
                 Err(error) if error.is_transient => {
-                    let (younger, late) = items.into_iter().partition(|item| item.deadline > deadline + RETRY_MIN);
+                    let last = deadline + self.brokers.timeout / SAME_AGES_PER_TIMEOUT;
+                    let (younger, late) = items.into_iter().partition(|item| item.deadline > last);
                     fail(late, &error);
                     parts.push(younger);
                     doubt = Some(error);
