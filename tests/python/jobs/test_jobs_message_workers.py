@@ -189,7 +189,8 @@ def test_leases_delays_acks_and_failures_outlast_a_kill(job_store):
     assert jobs.unfinished() == (1, 1, 1)
     assert jobs.ok("POST", f"lease/{leased['leaseId']}/extend", {})["success"]
     jobs.ack(leased)
-    messages = jobs.pop(batch=9)
+    # A last retry comes alone.
+    messages = jobs.pop(batch=9) + jobs.pop(batch=9)
     jobs.ack_all(messages, "failed")
     assert (names(messages), jobs.letters()) == (["failed", "new"], ["dead", "failed"])
 
