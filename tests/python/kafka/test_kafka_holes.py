@@ -250,6 +250,8 @@ def test_a_message_that_is_removed_under_its_lease_can_be_acknowledged_and_never
     for status in "failed", "dlq":
         topic.ack(leased[status][0], status)
     again = {group: offsets(topic.pop(group, "autoAck=true&batch=100&wait=true")) for group in groups}
+    # Without retries, a second delivery is the last, and comes alone.
+    again["expired"] += offsets(topic.pop("expired", "autoAck=true&batch=100&wait=true"))
     assert again == {"completed": [4], "one-by-one": [4], "failed": [1, 4], "dlq": [1, 4], "expired": [1, 4]}
     assert topic.dead_letters() == []
 

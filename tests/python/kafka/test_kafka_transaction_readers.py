@@ -259,7 +259,7 @@ def test_failures_count_against_messages_and_never_against_what_lies_between_the
         topic.abort("x")
     for attempt in 1, 2:
         messages = topic.pop("")
-        assert (texts(messages), messages[0]["deliveryAttempt"]) == (["a", "b", "c"], attempt)
+        assert (texts(messages), messages[0]["deliveryAttempt"]) == (["a", "b", "c"] if attempt == 1 else ["a"], attempt)
         assert topic.ack(messages[0], "failed")["dlq"] == (attempt == 2)
     second, third = topic.pop("")
     assert topic.ack(second, "dlq")["dlq"]

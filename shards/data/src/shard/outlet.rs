@@ -167,7 +167,7 @@ impl ResponseSink {
         let mut error = ApiError::no_reply(NoReplyReason::Timeout);
         if self.node.cluster.is_some() && self.calls().names_partition(waiter) {
             let hint = "The call names a partition, so in a cluster its worker has to name that too";
-            error.message = format!("{}. {hint}", error.message).into();
+            error.message = format!("{}. {hint}", error.message);
         }
         error
     }
