@@ -243,7 +243,7 @@ func (ch *channel) readResponse(buffer []byte) (isLast bool, refusal, err error)
 		body, err := readBody(response)
 		return response.Close, or(ch.pool.brokers.heard(ch.address, response, body), unexpected(body)), err
 	}
-	_ = ch.pool.brokers.heard(ch.address, response, nil) // A 200 is no error.
+	_ = ch.pool.brokers.heard(ch.address, response, nil) // It returns no error for the status 200.
 	for err == nil {
 		if len(buffer) >= responseBytesMax {
 			return false, nil, errTooLarge()

@@ -104,10 +104,10 @@ func isAboutOwner(err error) bool {
 // isAboutBody says whether a single item may be why a whole batch was refused.
 func isAboutBody(err error) bool { return hasStatus(err, 400, 403, 413) }
 
-// isAboutItem is the same for durable pushes, some of which may fit into a queue or a quota.
+// isAboutItem says whether one push may have caused the refusal of its batch, so that the others could succeed without it.
 func isAboutItem(err error) bool { return hasStatus(err, 400, 403, 404, 409, 413, 429) }
 
-// outcome is a line of `requests` that is no reply, the result of a part of `exchange`, or the body of an error.
+// outcome is the JSON in which the broker reports a status. Error responses, lines of `requests` and results of `exchange` share it.
 type outcome struct {
 	ID                  *uint64
 	Open                *int
