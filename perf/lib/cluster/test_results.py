@@ -10,6 +10,7 @@ from lib.cluster.record import Result
 from lib.cluster.row import Measured
 from lib.cluster.systems import TUNED
 from lib.cluster.tables import ROWS
+from lib.cluster.tables.calls import owner
 from lib.cluster.tables.events import FAULTY
 from lib.harness.children import Failed
 from lib.page import events
@@ -36,6 +37,10 @@ class Figures(unittest.TestCase):
         calls = [(1, 1.5), (2, None), (3, 3.1), (4, None), (5, 5.25), (9, 9.1)]
         outages = [outage_of(calls[:count]) for count in (1, 4, 6)]
         self.assertEqual([(outage.longest_s, outage.is_over) for outage in outages], [(0.5, True), (2, False), (3.25, True)])
+
+    def test_owners_match_the_brokers_test_vectors(self):
+        members = ["queen-1", "queen-2", "queen-3"]
+        self.assertEqual([owner(members, "presence", f"room-{number}") for number in range(1, 7)], [1, 0, 0, 2, 2, 1])
 
     def test_a_pattern_selects_rows_that_have_all_its_parts(self):
         self.assertEqual([row.key for row in ROWS if row.matches("kill/nats")], ["events/kill/nats"])

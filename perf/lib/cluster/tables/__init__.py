@@ -1,5 +1,5 @@
 """All rows, in the order in which they run."""
 
-from . import cases, contention, events, jobs, mesh, trips
+from . import calls, cases, contention, events, jobs, mesh, trips
 
-ROWS = [*jobs.ROWS, *contention.ROWS, *trips.ROWS, *mesh.ROWS, *cases.ROWS, *events.ROWS]
+ROWS = [*jobs.ROWS, *contention.ROWS, *trips.ROWS, *mesh.ROWS, *calls.ROWS, *cases.ROWS, *events.ROWS]

@@ -7,9 +7,11 @@ CPU time, statements and conflicts are read twice while the load runs, and divid
 
 import contextlib
 import dataclasses
+import json
 import os
 import pathlib
 import re
+import socket
 import statistics
 import time
 from collections.abc import Callable, Iterator
@@ -153,17 +155,33 @@ def start_server(bench: Bench, name: str, command: list[str]) -> Process:
     return server
 
 
-def jetstream(bench: Bench) -> Iterator[Measured]:
+def nats_cluster(bench: Bench, *flags: str) -> list[Process]:
+    """Returns once each of the three has a route to the others."""
     clients, routes = free_ports(3, bench.running), free_ports(3, bench.running)
-    cluster = f"--cluster_name jobs --routes {','.join(f'nats://{HOST}:{port}' for port in routes)}"
+    cluster = f"--cluster_name bench --routes {','.join(f'nats://{HOST}:{port}' for port in routes)}"
     servers = []
     for at in range(3):
-        flags = f"-js -n nats-{at} -a {HOST} -p {clients[at]} --cluster nats://{HOST}:{routes[at]} {cluster}"
-        servers.append(start_server(bench, "NATS", [str(nats_server()), *flags.split(), "-sd", str(bench.directory / f"nats-{at}")]))
+        own = f"-n nats-{at} -a {HOST} -p {clients[at]} --cluster nats://{HOST}:{routes[at]} {cluster}"
+        servers.append(start_server(bench, "NATS", [str(nats_server()), *flags, *own.split(), "-sd", str(bench.directory / f"nats-{at}")]))
+        servers[at].port = clients[at]
+    for server in servers:
+        server.wait_until(partial(knows_all, server.port))
+    return servers
+
+
+def knows_all(port: int) -> bool:
+    """Whether a NATS server's greeting has the addresses of all three."""
+    with contextlib.suppress(OSError), socket.create_connection((HOST, port), timeout=1) as connection, connection.makefile() as lines:
+        return len(json.loads(lines.readline().removeprefix("INFO ")).get("connect_urls", [])) == 3
+    return False
+
+
+def jetstream(bench: Bench) -> Iterator[Measured]:
+    servers = nats_cluster(bench, "-js")
     for server in servers:
         server.wait_for_output("metadata leader")
     pids = ["--server-pid", ",".join(str(server.pid) for server in servers)]
-    report = start_load(bench, 3, "--driver jetstream --partitions 1", 0, target("nats", *clients) + pids).report()
+    report = start_load(bench, 3, "--driver jetstream --partitions 1", 0, target("nats", *(server.port for server in servers)) + pids).report()
     yield Measured("rate over three", report["rate_per_s"], "/s")
     yield Measured("CPU a job over three", report["server"]["cpu_us_per_message"], "µs")
 
