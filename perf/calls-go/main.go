@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"log"
+	"math/rand/v2"
 	"os"
 	"slices"
 	"strconv"
@@ -19,11 +20,13 @@ import (
 )
 
 const (
-	usage = `usage: calls-go queen|nats serve URL
+	usage = `usage: calls-go queen|nats serve|serve-uneven URL
        calls-go queen|nats call URL IN_FLIGHT SECONDS PAYLOAD_BYTES`
 	queue   = "echo"
 	timeout = 30 * time.Second
 	warmup  = 500 * time.Millisecond
+	// With serve-uneven, each handler sleeps for a random time up to this.
+	workMax = 5 * time.Millisecond
 )
 
 // echo makes one call with this text, and returns whether the reply is the same.
@@ -36,14 +39,25 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-func serve(peer, url string) {
+func serve(peer, url string, isUneven bool) {
 	if peer == "queen" {
 		client := must(queen.New([]string{url}, nil))
 		fmt.Println("ready")
-		log.Fatal(client.Serve(context.Background(), queue, func(_ context.Context, r *queen.Request) (any, error) { return r.Payload, nil }, nil))
+		log.Fatal(client.Serve(context.Background(), queue, func(_ context.Context, r *queen.Request) (any, error) {
+			if isUneven {
+				time.Sleep(rand.N(workMax))
+			}
+			return r.Payload, nil
+		}, nil))
 	}
 	connection := must(nats.Connect(url))
-	must(connection.QueueSubscribe(queue, "workers", func(message *nats.Msg) { must(0, message.Respond(message.Data)) }))
+	must(connection.QueueSubscribe(queue, "workers", func(message *nats.Msg) {
+		if isUneven {
+			time.AfterFunc(rand.N(workMax), func() { must(0, message.Respond(message.Data)) })
+		} else {
+			must(0, message.Respond(message.Data))
+		}
+	}))
 	must(0, connection.Flush())
 	fmt.Println("ready")
 	select {}
@@ -99,8 +113,8 @@ func measure(call echo, inFlight int, length time.Duration, payloadBytes int) {
 func main() {
 	arguments := os.Args[1:]
 	switch isPeer := len(arguments) > 0 && (arguments[0] == "queen" || arguments[0] == "nats"); {
-	case isPeer && len(arguments) == 3 && arguments[1] == "serve":
-		serve(arguments[0], arguments[2])
+	case isPeer && len(arguments) == 3 && (arguments[1] == "serve" || arguments[1] == "serve-uneven"):
+		serve(arguments[0], arguments[2], arguments[1] == "serve-uneven")
 	case isPeer && len(arguments) == 6 && arguments[1] == "call":
 		length := must(time.ParseDuration(arguments[4] + "s"))
 		measure(connect(arguments[0], arguments[2]), must(strconv.Atoi(arguments[3])), length, must(strconv.Atoi(arguments[5])))

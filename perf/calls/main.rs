@@ -1,10 +1,12 @@
 //! Request and reply through the public API of queen-client or async-nats, on one thread.
 //!
 //! `serve` prints `ready` and echoes until it is killed. `call` warms up, prints `start`, and ends with a line of JSON.
+//! `serve-uneven` sleeps for a random 0 to 5 ms before each reply.
 //! Both peers carry the same bytes, a JSON string, and neither client decodes it.
 
 use std::{
     convert::Infallible,
+    hash::{BuildHasher, RandomState},
     time::{Duration, Instant},
 };
 
@@ -14,9 +16,16 @@ use serde_json::{json, value::RawValue};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-const USAGE: &str = "usage: calls queen|nats serve URL, or calls queen|nats call URL IN_FLIGHT SECONDS PAYLOAD_BYTES";
+const USAGE: &str =
+    "usage: calls queen|nats serve|serve-uneven URL, or calls queen|nats call URL IN_FLIGHT SECONDS PAYLOAD_BYTES";
 const QUEUE: &str = "calls";
 const WARMUP: Duration = Duration::from_millis(300);
+const WORK_MAX_US: u64 = 5000;
+
+async fn work() {
+    let length = Duration::from_micros(RandomState::new().hash_one(0_u8) % WORK_MAX_US);
+    tokio::time::sleep(length).await;
+}
 
 #[derive(Clone)]
 enum Peer {
@@ -33,18 +42,33 @@ impl Peer {
         }
     }
 
-    async fn serve(self) -> Result<()> {
+    async fn serve(self, is_uneven: bool) -> Result<()> {
         match self {
             Self::Queen(client) => {
                 println!("ready");
-                client.serve(QUEUE, async |payload: Box<RawValue>| Ok::<_, Infallible>(payload)).await?;
+                let echo = move |payload: Box<RawValue>| async move {
+                    if is_uneven {
+                        work().await;
+                    }
+                    Ok::<_, Infallible>(payload)
+                };
+                client.serve(QUEUE, echo).await?;
             }
             Self::Nats(client) => {
                 let mut requests = client.queue_subscribe(QUEUE, "workers".into()).await?;
                 client.flush().await?;
                 println!("ready");
                 while let Some(request) = requests.next().await {
-                    client.publish(request.reply.ok_or("a request without an inbox")?, request.payload).await?;
+                    let (inbox, payload) = (request.reply.ok_or("a request without an inbox")?, request.payload);
+                    if is_uneven {
+                        let client = client.clone();
+                        tokio::spawn(async move {
+                            work().await;
+                            client.publish(inbox, payload).await
+                        });
+                    } else {
+                        client.publish(inbox, payload).await?;
+                    }
                 }
             }
         }
@@ -107,7 +131,8 @@ async fn main() -> Result<()> {
     let arguments: Vec<_> = std::env::args().skip(1).collect();
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         // In a task, because waking the main future can cost a system call.
-        [peer, "serve", url] => tokio::spawn(Peer::connect(peer, url).await?.serve()).await?,
+        [peer, "serve", url] => tokio::spawn(Peer::connect(peer, url).await?.serve(false)).await?,
+        [peer, "serve-uneven", url] => tokio::spawn(Peer::connect(peer, url).await?.serve(true)).await?,
         [peer, "call", url, in_flight, seconds, payload_bytes] => {
             let length = Duration::try_from_secs_f64(seconds.parse()?)?;
             Peer::connect(peer, url).await?.measure(in_flight.parse()?, length, payload_bytes.parse()?).await

@@ -56,11 +56,11 @@ def build(command: list[str], folder: str) -> None:
         raise Failed(f"{folder} could not be built: {error}") from error
 
 
-def call(program: list[str], verb: str, server: Process, url: str, in_flight: int, seconds: float, cpu: int | None) -> dict[str, object]:
-    """Runs a client that does `verb`, and a worker if that is `call`. Both are on `cpu` if it is given. Returns the measurement."""
+def call(program: list[str], verb: str, worker: str, server: Process, url: str, in_flight: int, seconds: float, cpu: int | None) -> dict[str, object]:
+    """Runs a client that does `verb`, and one that does `worker` if that is `call`. Both are on `cpu` if it is given."""
     client = [*program, "nats" if url.startswith("nats:") else "queen"]
     with contextlib.ExitStack() as running:
-        workers = [running.enter_context(Child("the worker", [*client, "serve", url], cpu=cpu))] if verb == "call" else []
+        workers = [running.enter_context(Child("the worker", [*client, worker, url], cpu=cpu))] if verb == "call" else []
         if workers:
             workers[0].wait_until(lambda: "ready" in workers[0].output_text().splitlines())
         caller = running.enter_context(Child("the caller", [*client, verb, url, in_flight, f"{seconds:g}", PAYLOAD_BYTES], cpu=cpu))

@@ -90,6 +90,10 @@ class Contest:
     # call, or push for durable pushes.
     verb: str = "call"
     in_flight: int = 1
+    # The worker's verb: serve, or serve-uneven if each handler sleeps a random 0 to 5 ms.
+    worker: str = "serve"
+    # If set, pipelines.py sends pushes and pops in pipelines of this length, instead of loadgen.
+    pipelined: int = None
     # The shortest warm-up and measured part that the load needs, whatever the options say.
     warmup_min_s: float = 0
     measured_min_s: float = 0
@@ -134,7 +138,8 @@ def by_push_and_pop(pairs):
         ("request-reply", "--pairs", str(pairs)),
         (queen("--style", "push-pop"), Side("redis", "redis"), Side("queen-engine", "queen-engine")),
         (
-            *(Limit(metric, at_most, "redis") for metric in ("p50", "p99", "cpu_us")),
+            *(Limit(metric, at_most, "redis") for metric in ("p50", "p99")),
+            Limit("cpu_us", 1.0 if pairs == 8 else at_most, "redis"),
             Limit("cpu_us", 0.25, "queen-engine"),
         ),
     )
@@ -161,6 +166,13 @@ def by_a_client(language, in_flight, rate_at_least, *limits):
         language=language,
         in_flight=in_flight,
     )
+
+
+def uneven(language: str) -> Contest:
+    """The handlers set the rate, so only the CPU time has a limit."""
+    even = by_a_client(language, 16, 1)
+    title = f"{even.title}, whose handlers each sleep 0 to 5 ms"
+    return dataclasses.replace(even, name=f"{language}-uneven", title=title, limits=(Limit("cpu_us", 0.9, "nats"),), worker="serve-uneven")
 
 
 def overload(offered_per_s: int) -> Contest:
@@ -384,6 +396,15 @@ CONTESTS = (
     by_a_client("typescript", 64, 1.5),
     by_a_client("go", 1, 1),
     by_a_client("go", 64, 1.2),
+    *map(uneven, ("python", "rust", "typescript", "go")),
+    Contest(
+        "requests-64",
+        "calls of 128 bytes from a client that only batches, 64 in flight",
+        ("request-reply", "--pairs", "1", "--depth", "64", "--size", "128", "--deadline", "1s"),
+        (queen("--style", "pipelined", "--batch", "64"), Side("nats", "nats")),
+        (Limit("cpu_us", 0.6, "nats"),),
+        (PINNED,),
+    ),
     Contest(
         "python-pushes",
         "durable pushes of 128 bytes through one Python client, 64 in flight",
@@ -414,8 +435,17 @@ CONTESTS = (
         "single pushes and pops of 128 bytes in pipelines of 64, 4 connections each",
         ("push-pop", "--connections", "4", "--depth", "64", "--size", "128"),
         (queen(), Side("redis", "redis")),
-        (Limit("interval_us", 1 / 0.9, "redis"),),
+        (Limit("interval_us", 1.0, "redis"),),
         (PINNED,),
+    ),
+    Contest(
+        "pipelines-no-wait",
+        "single pushes and pops that do not wait, of 128 bytes in pipelines of 64, 4 connections",
+        (),
+        (queen(), Side("redis", "redis")),
+        (Limit("interval_us", 1.0, "redis"),),
+        (PINNED,),
+        pipelined=64,
     ),
     rembus_calls(1, Limit("p50", 1.3, "request")),
     # That is at least 0.8 times the rate.

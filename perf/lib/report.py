@@ -147,7 +147,7 @@ def figures(run):
 
 def command_text(turns, contest, placement, side, rounds):
     """The command that generated the load of a side, so that it can be repeated."""
-    if contest.publications or contest.language:
+    if contest.publications or contest.pipelined or contest.language:
         return f"perf/compare --only {contest.name}"
     if side.script:
         return f"wrk -t1 -c16 -s perf/wrk/{side.script}"

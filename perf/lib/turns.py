@@ -19,6 +19,7 @@ from .flood import flood
 from .neighbours import Neighbour
 from .numbers import median
 from .peers import start_jetstream
+from .pipelines import pipelines
 from .place import ROOT
 
 SERVER_CPU, LOAD_CPU = 0, 1
@@ -119,13 +120,15 @@ class Turns:
             server = undo.enter_context(self.server(side, placement, directory, settings))
             if neighbour:
                 undo.enter_context(neighbour.running())
-            if contest.publications:
+            if contest.publications or contest.pipelined:
                 undo.callback(os.sched_setaffinity, 0, os.sched_getaffinity(0))
                 os.sched_setaffinity(0, {LOAD_CPU})
+                if contest.pipelined:
+                    return pipelines(side.server, server.port, server.cpu_s, contest.pipelined, *self.timing.lengths_s(contest))
                 return flood(side.server, server.port, server.cpu_s, contest.publications, contest.subscribers)
             if contest.language:
                 program, cpu = self.tools.clients[contest.language], LOAD_CPU if placement == PINNED else None
-                return call(program, contest.verb, server, url(side, server), contest.in_flight, self.timing.measured_s, cpu)
+                return call(program, contest.verb, contest.worker, server, url(side, server), contest.in_flight, self.timing.measured_s, cpu)
             if side.script:
                 return self.run_wrk(server, placement, side.script)
             if contest.parked:
@@ -248,8 +251,9 @@ def measurement(report, path):
     """The figures of a loadgen report that the comparison uses. Latencies are in microseconds."""
     server = report["server"] or {}
     kinds = ("lost", "duplicated", "reordered", "corrupted", "errors")
-    has_deadline = report["plan"].get("deadline_s") is not None
-    if has_deadline:
+    # Only a slow worker excuses a missed deadline.
+    may_miss = report["plan"].get("deadline_s") and report["plan"].get("work_s")
+    if may_miss:
         report = report | {"errors": sum(n for kind, n in report["errors_by_kind"].items() if kind not in MISSES)}
     return {
         "rate_per_s": report["rate_per_s"],
@@ -261,7 +265,7 @@ def measurement(report, path):
         "peak_bytes": server.get("peak_rss_bytes"),
         "faults": {kind: report[kind] for kind in kinds if report.get(kind)},
         "report": str(path),
-    } | (in_time(report) if has_deadline else {})
+    } | (in_time(report) if may_miss else {})
 
 
 def in_time(report: dict[str, Any]) -> dict[str, float]:

@@ -3,14 +3,17 @@
 // Ours is imported from the checkout. NODE_PATH names the folder node_modules that has @nats-io/transport-node.
 import { createRequire } from "node:module";
 import { performance } from "node:perf_hooks";
+import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../../../clients/typescript/src/index.js";
 
-const USAGE = `usage: calls.mjs queen|nats serve URL
+const USAGE = `usage: calls.mjs queen|nats serve|serve-uneven URL
        calls.mjs queen|nats call URL IN_FLIGHT SECONDS PAYLOAD_BYTES`;
 const QUEUE = "echo";
 const TIMEOUT_MS = 30_000;
 // The compiler needs longer than Python's half second to optimize either client.
 const WARMUP_S = 2;
+// With serve-uneven, each handler sleeps for a random time up to this.
+const WORK_MAX_MS = 5;
 
 /** Makes one call with this text, and returns whether the reply is the same. @typedef {(text: string) => Promise<boolean>} Echo */
 
@@ -20,15 +23,18 @@ function connectToNats(url) {
   return createRequire(import.meta.url)("@nats-io/transport-node").connect({ servers: url, noAsyncTraces: true });
 }
 
-/** @param {string} peer @param {string} url */
-async function serve(peer, url) {
+/** @param {string} peer @param {string} url @param {boolean} isUneven */
+async function serve(peer, url, isUneven) {
+  const work = () => sleep(Math.random() * WORK_MAX_MS);
   if (peer === "queen") {
     console.log("ready");
-    return new Client(url).serve(QUEUE, (payload) => payload);
+    return new Client(url).serve(QUEUE, (payload) => (isUneven ? work().then(() => payload) : payload));
   }
   const connection = await connectToNats(url);
+  const respond = (/** @type {unknown} */ _, /** @type {any} */ message) =>
+    isUneven ? work().then(() => message.respond(message.data)) : message.respond(message.data);
   // A callback is faster than the iterator.
-  connection.subscribe(QUEUE, { queue: "workers", callback: (/** @type {unknown} */ _, /** @type {any} */ message) => message.respond(message.data) });
+  connection.subscribe(QUEUE, { queue: "workers", callback: respond });
   await connection.flush();
   console.log("ready");
 }
@@ -78,8 +84,8 @@ async function call(peer, url, inFlight, seconds, payloadBytes) {
 const [peer, role, url, ...rest] = process.argv.slice(2);
 const numbers = rest.map(Number);
 const isKnown = ["queen", "nats"].includes(peer) && url;
-if (isKnown && role === "serve" && !numbers.length) {
-  await serve(peer, url);
+if (isKnown && ["serve", "serve-uneven"].includes(role) && !numbers.length) {
+  await serve(peer, url, role === "serve-uneven");
 } else if (isKnown && role === "call" && numbers.length === 3 && numbers.every((number) => number > 0)) {
   await call(peer, url, numbers[0], numbers[1], numbers[2]);
 } else {

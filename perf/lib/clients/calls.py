@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Calls and durable pushes through the Python clients of Queen and NATS, on asyncio's own event loop.
 
-usage: calls.py queen|nats serve URL
+usage: calls.py queen|nats serve|serve-uneven URL
        calls.py queen|nats call|push URL IN_FLIGHT SECONDS PAYLOAD_BYTES
 
 It needs `pip install clients/python nats-py`. Queen's payload is a JSON string, and that of NATS is bytes.
@@ -9,6 +9,7 @@ It needs `pip install clients/python nats-py`. Queen's payload is a JSON string,
 
 import asyncio
 import json
+import random
 import sys
 import time
 from collections.abc import Awaitable, Callable
@@ -20,24 +21,40 @@ from queen_client import Client
 QUEUE = "echo"
 TIMEOUT_S = 30
 WARMUP_S = 0.5
+# With serve-uneven, each handler sleeps for a random time up to this.
+WORK_MAX_S = 0.005
 
 # Makes one call with this text, and returns whether the reply is the same.
 Echo = Callable[[str], Awaitable[bool]]
 
 
-async def serve(peer: str, url: str) -> None:
+async def serve(peer: str, url: str, is_uneven: bool) -> None:
+    running: set[asyncio.Task[None]] = set()
+
     async def echo(payload: object) -> object:
         return payload
 
     async def respond(message: Msg) -> None:
         await connection.publish(message.reply, message.data)
 
+    async def echo_later(payload: object) -> object:
+        return await asyncio.sleep(random.uniform(0, WORK_MAX_S), payload)
+
+    async def respond_later(message: Msg) -> None:
+        await asyncio.sleep(random.uniform(0, WORK_MAX_S))
+        await connection.publish(message.reply, message.data)
+
+    async def spawn(message: Msg) -> None:
+        """nats-py awaits each callback before it starts the next."""
+        running.add(task := asyncio.create_task(respond_later(message)))
+        task.add_done_callback(running.discard)
+
     if peer == "queen":
         print("ready", flush=True)
-        await Client(url).serve(QUEUE, echo)
+        await Client(url).serve(QUEUE, echo_later if is_uneven else echo)
     else:
         connection = await nats.connect(url)
-        await connection.subscribe(QUEUE, queue="workers", cb=respond)
+        await connection.subscribe(QUEUE, queue="workers", cb=spawn if is_uneven else respond)
         await connection.flush()
         print("ready", flush=True)
         await asyncio.Event().wait()
@@ -107,8 +124,8 @@ async def push(peer: str, url: str, in_flight: int, seconds: float, payload_byte
 
 def main() -> None:
     match sys.argv[1:]:
-        case ["queen" | "nats" as peer, "serve", url]:
-            asyncio.run(serve(peer, url))
+        case ["queen" | "nats" as peer, "serve" | "serve-uneven" as verb, url]:
+            asyncio.run(serve(peer, url, verb == "serve-uneven"))
         case ["queen" | "nats" as peer, "call" | "push" as verb, url, in_flight, seconds, payload_bytes]:
             asyncio.run((call if verb == "call" else push)(peer, url, int(in_flight), float(seconds), int(payload_bytes)))
         case _:

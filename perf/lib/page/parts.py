@@ -21,7 +21,8 @@ PARTS = {
     "ephemeral": PINNED + " --floor {floor} --seconds {seconds} --peers nats,redis"
     " --only verbs-1,verbs-8,verbs-64,request-reply-8,request-reply-64,push,batches,parked",
     FAST_PATHS: PINNED + " --rust-calls {rust_calls} --seconds {longer_seconds} --peers nats,redis"
-    " --only python-1,python-64,rust-1,rust-64,verbs-spinning,pipelines,rembus-flood,rembus-flood-10",
+    " --only python-1,python-64,python-uneven,rust-1,rust-64,rust-uneven,typescript-1,typescript-64,typescript-uneven,go-1,go-64,go-uneven,"
+    "python-pushes,requests-64,verbs-spinning,pipelines,pipelines-no-wait,rembus-flood,rembus-flood-10",
     "overload": COMPARE + " --rounds {few_rounds} --placements pinned --seconds {seconds} --peers nats"
     " --only overload-25,overload-50,overload-60,overload-100",
     "shards": FREE + " --rounds {rounds} --seconds {seconds} --only two-shards-own-queues,two-shards-random-queues",
@@ -29,7 +30,7 @@ PARTS = {
     "rembus": COMPARE + " --rounds {few_rounds} --placements pinned --seconds {seconds} --peers rembus"
     " --only rembus-calls-16,rembus-publications-10",
     "edge": "edge --broker {broker} --rounds {rounds} --seconds {whole_seconds}",
-    "cluster": "cluster --broker {broker} --loadgen {loadgen} --rounds {rounds} --seconds {seconds} --only mesh --allow-misses",
+    "cluster": "cluster --broker {broker} --loadgen {loadgen} --rounds {rounds} --seconds {seconds} --only mesh,calls --allow-misses",
     # These come last, because the disk may stay busy after them.
     "durable": FREE + " --rounds {few_rounds} --seconds {seconds} --only durable-push,durable-batches,durable-pop,durable-pipe,"
     "durable-keys,durable-transactions,durable-many-across",

@@ -169,9 +169,12 @@ def fast_paths(results: Results) -> Blocks:
     Messages have 128 bytes, and the peers are NATS {version(results, FAST_PATHS, "nats")} and Redis {version(results, FAST_PATHS, "redis")}.
     {origin(results, "--fast-paths")}
 
-    All calls share one client: `queen-client`, or else nats-py and async-nats. The caller and the worker share a core.
+    All calls share one client: Queen's, or else nats-py, async-nats, nats.js and nats.go. The caller and the worker share a core.
+    In the *uneven* rows, each handler sleeps for a random 0 to 5 ms.
     """
-    loads = {f"{name}, {count}": f"{name.lower()}-{count}" for name in ("Python", "Rust") for count in (1, 64)}
+    counts = {"1": "1", "64": "64", "16 uneven": "uneven"}
+    loads = {f"{name}, {count}": f"{name.lower()}-{suffix}" for name in ("Python", "Rust", "TypeScript", "Go") for count, suffix in counts.items()}
+    loads["loadgen, which only batches, 64"] = "requests-64"
     yield table(["calls in flight", *COLUMNS], side_rows(results, loads, NATS))
     yield """
     From four cores on, a shard spins while requests keep coming, which trades CPU time for latency. Here `QUEEN_SPIN_US`
@@ -182,6 +185,8 @@ def fast_paths(results: Results) -> Blocks:
     yield "These senders do not wait for each response. Publications are counted once for each subscriber."
     streams = {
         "single pushes and pops in pipelines of 64, beside Redis": ("pipelines", "redis"),
+        "the same with pops that do not wait": ("pipelines-no-wait", "redis"),
+        "durable pushes through the Python client, 64 in flight, beside JetStream with syncs": ("python-pushes", "jetstream"),
         "Rembus publications to 1 subscriber, beside NATS": ("rembus-flood", "nats"),
         "to 10 subscribers": ("rembus-flood-10", "nats"),
     }
@@ -438,6 +443,23 @@ def several_brokers(results: Results) -> Blocks:
         ["the pop waits", "median", f"longest of {len(wakes[0].rounds)}"],
         ([wake.name, millis(wake.value), millis(max(wake.rounds))] for wake in wakes),
     )
+    yield """
+    Calls of 128 bytes on one queue of three brokers, beside three NATS servers with a queue group. CPU is the sum of the three.
+    *At random* is the mean over all placements of the caller, the worker and the queue's owner.
+    """
+
+    def calls(label: str, row: str, metric: str) -> list[str]:
+        ours, theirs = (Figure(figure.rounds) for figure in found[f"calls/{row}/queen"].figures if figure.name in (f"{metric}, Queen", f"{metric}, NATS"))
+        return [label, ours.text(micros), theirs.text(micros), times(ours.over(theirs))]
+
+    lines = (
+        calls("at random, CPU of a lone call", "lone", "CPU a call"),
+        calls("at random, CPU per call with 64 in flight", "batches", "CPU a call"),
+        calls("a caller and a worker at each broker, CPU per call with 64 in flight at each", "nearby", "CPU a call"),
+        calls("the same in an open loop at 5,000 per second, median", "nearby-open", "median"),
+        calls("its p99", "nearby-open", "p99"),
+    )
+    yield table(["three servers", "Queen", "NATS", "ratio"], lines)
 
 
 def faults(results: Results) -> Blocks:

@@ -58,6 +58,7 @@ def sample():
     edges = {side: {"cpu_us": 5} for side in ("plain", "tokens", "TLS", "TLS and tokens")}
     shares = {side: {"rate_per_s": [rate], "cpu_us": [7]} for side, rate in (("queen-sqlite", 10), ("kafka", 20))}
     direct = [Measured("peak", 123.4, "MB/s"), Measured.ratio("noisy", [0.5, 0.6, 1.1]), Measured.ratio("clear", [0.5, 0.6, 0.9])]
+    calls = [{"name": f"{metric}, {side}", "value": us, "rounds": [us]} for metric in ("CPU a call", "median", "p99") for side, us in (("Queen", 3), ("NATS", 4))]
     parts = {
         "worker-clients": {"kafka": "4.4.0", "loads": {"python-20": {"queen-sqlite": {"took_s": [2.5]}}, "share-1": shares}},
         "direct": {"figures": list(map(dataclasses.asdict, direct))},
@@ -75,7 +76,7 @@ def sample():
         "cluster": {
             f"mesh/{row}/queen": {"version": "", "machine": "", "figures": [{"name": "a", "value": 4, "rounds": [3, 4, 9]}] * count}
             for row, count in (("forwarding", 3), ("hand-over", 2), ("wakes", 3))
-        },
+        } | {f"calls/{row}/queen": {"version": "", "machine": "", "figures": calls} for row in ("lone", "batches", "nearby", "nearby-open")},
     }
     return Results(SETUP, parts)
 
@@ -180,6 +181,9 @@ class Page(unittest.TestCase):
 
     def test_it_shows_the_replies_in_time_for_each_load(self):
         self.assertIn("| 60 | 100 ±10% | 100 ±10% | 200 ±10% |\n| 100 |", render.files(sample(), README)[PAGE])
+
+    def test_it_shows_calls_over_three_brokers(self):
+        self.assertIn("| at random, CPU of a lone call | 3 µs | 4 µs | 0.75 × |", render.files(sample(), README)[PAGE])
 
     def test_it_shows_workers_and_direct_writes(self):
         page = render.files(sample(), README)[PAGE]

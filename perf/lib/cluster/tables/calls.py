@@ -15,7 +15,7 @@ from ..load import Load, target
 from ..row import Bench, Measured, Row
 from .jobs import nats_cluster
 
-OURS, NATS = "queen", "NATS"
+OURS, NATS = "Queen", "NATS"
 # The broker's workers pop up to --batch calls. NATS sends them ahead.
 STYLES = {OURS: "--style pipelined --batch 64", NATS: ""}
 # All tries miss a given owner in one of ten million cases.
@@ -104,11 +104,11 @@ def compare(placements: dict[str, list[Placement]], flags: str, limits: Figures,
     for name, limit in limits.items():
         means = {side: [sum(each.weight * found[side, each][name] for each in own) for found in rounds] for side, own in placements.items()}
         for side, own in placements.items():
-            for each in own:
-                values, rate = [found[side, each][name] for found in rounds], statistics.median(found[side, each]["rate"] for found in rounds)
-                yield Measured(f"{name}, {side}: {each.name}".removesuffix(": "), statistics.median(values), "µs", rounds=values, note=f"{rate:,.0f}/s")
-            if len(own) > 1:
-                yield Measured(f"{name}, {side}: at random", statistics.median(means[side]), "µs", rounds=means[side])
+            notes = {each: f"{statistics.median(found[side, each]['rate'] for found in rounds):,.0f}/s" for each in own}
+            yield Measured(f"{name}, {side}", statistics.median(means[side]), "µs", rounds=means[side], note=notes.pop(own[0]) if len(own) == 1 else "")
+            for each, note in notes.items():
+                values = [found[side, each][name] for found in rounds]
+                yield Measured(f"  {each.name}", statistics.median(values), "µs", rounds=values, note=note)
         yield Measured.ratio(f"{name}, ours over NATS", [ours / theirs for ours, theirs in zip(means[OURS], means[NATS])], at_most=limit)
 
 
