@@ -145,6 +145,11 @@ impl Edge {
                 crate::http::listener::serve_moved(self, *connection);
                 Answer::Adopted
             }
+            Ask::Link(stream) => {
+                crate::http::listener::serve_link(self, *stream);
+                Answer::Adopted
+            }
+            Ask::Offer(call) => return self.take_offer(call, ticket),
             Ask::Inquire(key) => self.inquire_here(&key),
             Ask::Reset(key) => self.reset_here(&key),
             Ask::Depth(ask) => {

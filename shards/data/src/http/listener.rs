@@ -5,7 +5,11 @@
 use std::{cell::Cell, io, os::fd::OwnedFd, rc::Rc, sync::LazyLock};
 
 use queen_fabric::{ShardId, port::Overloaded};
-use queen_listener::net::{listener::OpenPort, stream::Stream, tenant::ConnectionTenant};
+use queen_listener::net::{
+    listener::OpenPort,
+    stream::{DetachedStream, Stream},
+    tenant::ConnectionTenant,
+};
 use queen_runtime::{self as rt, TcpListener, TcpStream};
 use queen_wire::response::{self, Head};
 
@@ -14,6 +18,7 @@ use crate::{
         Edge,
         connection::{self, LateConnection},
     },
+    peers,
     shard::{
         error::Code,
         protocol::{Ask, MovedConnection},
@@ -113,6 +118,21 @@ pub(crate) fn serve_moved(edge: &Rc<Edge>, MovedConnection { stream, tenant, ori
         }
         Err(error) => edge.accept_failed(&error),
     }
+}
+
+/// The same for a peer link.
+pub(crate) fn serve_link(edge: &Rc<Edge>, stream: DetachedStream) {
+    let mut stream = match stream.attach() {
+        Ok(stream) => stream,
+        Err(error) => return edge.accept_failed(&error),
+    };
+    edge.connections.charge(&edge.node.connections, 1);
+    let permit = ConnectionPermit { edge: Rc::clone(edge) };
+    rt::spawn_local(async move {
+        peers::serve(&permit.edge, Rc::<Edge>::clone(&permit.edge), &mut stream, Vec::new()).await;
+        drop(permit);
+    })
+    .detach();
 }
 
 fn spawn(permit: ConnectionPermit, stream: Stream, moved: Option<(ConnectionTenant, ShardId)>) {

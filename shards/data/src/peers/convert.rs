@@ -35,8 +35,8 @@ pub(super) fn check_access(request: &peer::Request) -> Result<(), ApiError> {
 /// and a test of the routes checks that.
 pub(crate) fn access_to(ask: &peer::Ask) -> Option<Access> {
     match ask {
-        peer::Ask::Push(_) => Some(Access::Push),
-        peer::Ask::Pop(_) | peer::Ask::Request(_) | peer::Ask::Ack(_) => Some(Access::ReadWrite),
+        peer::Ask::Push(_) | peer::Ask::Batch(_) => Some(Access::Push),
+        peer::Ask::Pop(_) | peer::Ask::Look(_) | peer::Ask::Request(_) | peer::Ask::Ack(_) => Some(Access::ReadWrite),
         peer::Ask::Reset { .. } | peer::Ask::DropGroup { .. } => Some(Access::ReadWrite),
         peer::Ask::Depth { .. } | peer::Ask::Queues { .. } => Some(Access::Read),
         peer::Ask::Delete { .. }
@@ -54,7 +54,7 @@ pub(crate) fn access_to(ask: &peer::Ask) -> Option<Access> {
 pub(super) fn routing_key(ask: &peer::Ask) -> Option<(&str, Option<&str>)> {
     Some(match ask {
         peer::Ask::Push(push) => (&push.queue, Some(&push.partition)),
-        peer::Ask::Pop(pop) => (&pop.queue, pop.partition.as_deref()),
+        peer::Ask::Pop(pop) | peer::Ask::Look(pop) => (&pop.queue, pop.partition.as_deref()),
         // The owner of the inbox serves it.
         peer::Ask::Request(request) => (&request.reply_to, Some(DEFAULT_PARTITION)),
         peer::Ask::Chunk(chunk) => (&chunk.queue, Some(&chunk.partition)),
@@ -76,16 +76,7 @@ pub(super) fn local_ask(tenant: TenantId, ask: peer::Ask) -> Option<Ask> {
             reply_to: push.reply_to,
             purpose: push.purpose,
         })),
-        peer::Ask::Pop(pop) => Ask::Pop(Box::new(PopAsk {
-            key: key(pop.queue),
-            partition: pop.partition,
-            group: pop.group,
-            batch: pop.batch,
-            bytes_max: pop.bytes_max,
-            auto_ack: pop.auto_ack,
-            wait_ms: pop.wait_ms,
-            unless_empty: false,
-        })),
+        peer::Ask::Pop(pop) => Ask::Pop(Box::new(local_pop(tenant, pop))),
         peer::Ask::Request(request) => Ask::Request(Box::new(RequestAsk {
             key: key(request.queue),
             partition: request.partition,
@@ -99,6 +90,20 @@ pub(super) fn local_ask(tenant: TenantId, ask: peer::Ask) -> Option<Ask> {
         peer::Ask::Ack(ack) => Ask::Ack(Box::new(AckAsk { key: key(ack.queue), group: ack.group, acks: ack.acks })),
         _ => return None,
     })
+}
+
+pub(super) fn local_pop(tenant: TenantId, pop: peer::Pop) -> PopAsk {
+    let peer::Pop { queue, partition, group, batch, bytes_max, auto_ack, wait_ms } = pop;
+    PopAsk {
+        key: QueueKey { tenant, queue },
+        partition,
+        group,
+        batch,
+        bytes_max,
+        auto_ack,
+        wait_ms,
+        unless_empty: false,
+    }
 }
 
 pub(super) fn peer_push(push: PushAsk) -> Result<peer::Ask, ApiError> {
@@ -116,16 +121,9 @@ pub(super) fn peer_push(push: PushAsk) -> Result<peer::Ask, ApiError> {
     }))
 }
 
-pub(super) fn peer_pop(pop: PopAsk) -> peer::Ask {
-    peer::Ask::Pop(peer::Pop {
-        queue: pop.key.queue,
-        partition: pop.partition,
-        group: pop.group,
-        batch: pop.batch,
-        bytes_max: pop.bytes_max,
-        auto_ack: pop.auto_ack,
-        wait_ms: pop.wait_ms,
-    })
+pub(super) fn peer_pop(pop: PopAsk) -> peer::Pop {
+    let PopAsk { key, partition, group, batch, bytes_max, auto_ack, wait_ms, .. } = pop;
+    peer::Pop { queue: key.queue, partition, group, batch, bytes_max, auto_ack, wait_ms }
 }
 
 pub(super) fn peer_request_reply(request: RequestAsk) -> peer::Ask {

@@ -135,17 +135,17 @@ impl Peers {
 }
 
 /// Wakes a task when the quiet members change.
-struct Watcher {
+pub(super) struct Watcher {
     peers: Rc<Peers>,
     slot: (usize, Rc<Slot>),
 }
 
 impl Watcher {
-    fn new(peers: &Rc<Peers>) -> Self {
+    pub(super) fn new(peers: &Rc<Peers>) -> Self {
         Self { peers: Rc::clone(peers), slot: peers.detours.watchers.add_slot() }
     }
 
-    fn arm(&self, cx: &mut Context<'_>) {
+    pub(super) fn arm(&self, cx: &mut Context<'_>) {
         self.slot.1.arm(Millis::MAX, cx);
     }
 }

@@ -4,10 +4,10 @@
 use std::rc::Rc;
 
 use queen_coop as coop;
-use queen_ephemeral::{InboxId, Millis, WaiterId, inbox::GeneratedName, reply_to_bytes};
+use queen_ephemeral::{InboxId, Millis, Request, WaiterId, inbox::GeneratedName, reply_to_bytes};
 use queen_ids::{CallTerms, QueueKey, TenantId};
 use queen_runtime as rt;
-use queen_wire::peer::Purpose;
+use queen_wire::peer::{BatchedPush, Purpose};
 
 use super::{Owner, Peers};
 use crate::shard::{
@@ -35,6 +35,41 @@ pub(crate) struct InboxRequest<'r> {
     pub(crate) has_deadline: bool,
     /// Whether it is refused if its queue has no worker.
     pub(crate) fails_fast: bool,
+}
+
+/// Who waits on this shard for the reply to a call.
+#[derive(Clone, Copy)]
+pub(super) struct Caller {
+    pub(super) inbox: InboxId,
+    pub(super) waiter: WaiterId,
+    /// That of the call.
+    pub(super) id: u64,
+}
+
+/// The message of a call whose inbox is open.
+pub(super) struct OutgoingCall<'c> {
+    pub(super) tenant: TenantId,
+    pub(super) queue: &'c str,
+    pub(super) partition: &'c str,
+    pub(super) payload: &'c [u8],
+    pub(super) request: Request<'c>,
+}
+
+impl OutgoingCall<'_> {
+    pub(super) fn copy(&self) -> Box<PushAsk> {
+        let &Self { tenant, queue, partition, payload, request: (reply_to, terms) } = self;
+        // The queue keeps a large buffer as it is, with the inbox's name at its end.
+        let mut bytes = Vec::with_capacity(payload.len() + reply_to_bytes(Some(reply_to)));
+        coop::pausable(|| coop::append(&mut bytes, payload));
+        Box::new(PushAsk {
+            key: QueueKey { tenant, queue: queue.to_owned() },
+            partition: partition.to_owned(),
+            bytes,
+            ends: vec![payload.len()],
+            reply_to: Some(reply_to.to_owned()),
+            purpose: Purpose::Call(terms),
+        })
+    }
 }
 
 impl Peers {
@@ -90,32 +125,13 @@ impl Peers {
                 &generated
             }
         };
-        let owner = self.owner_of(tenant, queue, partition);
-        let push = || {
-            if payload.len() <= coop::STEP_BYTES
-                && owner == Owner::Local
-                && self.owner(tenant, queue, partition) == self.id()
-            {
-                match self.push_request_here(now_ms, tenant, queue, partition, payload, (reply_to, terms))? {
-                    Pushed::Now(_) => {}
-                    Pushed::Held(answer) => {
-                        self.finish_push(inbox, None, self.follow_moves(answer.into_reply(self)).outcome())
-                    }
-                }
-            } else {
-                let key = QueueKey { tenant, queue: queue.to_owned() };
-                // The queue keeps a large buffer as it is, with the inbox's name at its end.
-                let (mut bytes, ends) =
-                    (Vec::with_capacity(payload.len() + reply_to_bytes(Some(reply_to))), vec![payload.len()]);
-                coop::pausable(|| coop::append(&mut bytes, payload));
-                let (reply_to, purpose) = (Some(reply_to.to_owned()), Purpose::Call(terms));
-                let ask = PushAsk { key, partition: partition.to_owned(), bytes, ends, reply_to, purpose };
-                let remote = (owner != Owner::Local).then_some((waiter, terms.id));
-                self.finish_push(inbox, remote, self.forward_call(&owner, Box::new(ask))?);
-            }
-            Ok(())
-        };
-        push().inspect_err(|error: &ApiError| {
+        let call = OutgoingCall { tenant, queue, partition, payload, request: (reply_to, terms) };
+        let caller = Caller { inbox, waiter, id: terms.id };
+        // A chosen inbox need not be at its caller's broker.
+        if request.reply_to.is_none() && self.offer_nearby(&call, caller) {
+            return Ok(());
+        }
+        self.send_call(now_ms, &call, caller).inspect_err(|error| {
             self.outlet.calls().end(waiter, || error.call_end());
             // The inbox's name was not sent yet, so the inbox was not answered and is still open.
             self.engine.borrow_mut().close_inbox(inbox);
@@ -123,30 +139,68 @@ impl Peers {
         })
     }
 
-    /// Awaits the push of a request in a task, and ends the request if it is refused. `remote` has the waiter and the call, if the
-    /// push goes to another broker.
-    fn finish_push(
+    /// Pushes the message of a call to the owner of its partition.
+    pub(super) fn send_call(
         self: &Rc<Self>,
-        inbox: InboxId,
-        remote: Option<(WaiterId, u64)>,
+        now_ms: Millis,
+        call: &OutgoingCall<'_>,
+        caller: Caller,
+    ) -> Result<(), ApiError> {
+        let &OutgoingCall { tenant, queue, partition, payload, request: (reply_to, terms) } = call;
+        let (owner, purpose) = (self.owner_of(tenant, queue, partition), Purpose::Call(terms));
+        let push = BatchedPush { queue, partition, payload: Some(payload), reply_to: Some(reply_to), purpose };
+        match &owner {
+            Owner::Local if payload.len() <= coop::STEP_BYTES && self.owner(tenant, queue, partition) == self.id() => {
+                if let Pushed::Held(answer) =
+                    self.push_request_here(now_ms, tenant, queue, partition, payload, call.request)?
+                {
+                    self.finish_push(caller, false, self.follow_moves(answer.into_reply(self)).outcome());
+                }
+            }
+            Owner::Remote(member)
+                if terms.wait_ms > 0
+                    && self.stand_in(tenant, queue).is_none()
+                    && self.batch_call(member, tenant, &push, caller) =>
+            {
+                self.outlet.calls().note_way(caller.waiter, caller.id, false);
+            }
+            _ => self.finish_push(caller, owner != Owner::Local, self.forward_call(&owner, call.copy())?),
+        }
+        Ok(())
+    }
+
+    /// Awaits the push of a call in a task, and ends the call if it is refused.
+    pub(super) fn finish_push(
+        self: &Rc<Self>,
+        caller: Caller,
+        is_remote: bool,
         push: impl Future<Output = Outcome> + 'static,
     ) {
         let peers = Rc::clone(self);
-        remote.inspect(|&(waiter, call)| self.outlet.calls().note_way(waiter, call, false));
+        if is_remote {
+            self.outlet.calls().note_way(caller.waiter, caller.id, false);
+        }
         rt::spawn_local(async move {
             let outcome = push.await;
-            remote.inspect(|&(waiter, call)| peers.outlet.calls().note_way(waiter, call, true));
-            let Outcome::Refused(refusal) = outcome else { return };
-            if refusal.code == Code::EphemeralForwardFailed && !refusal.is_not_sent {
-                // It may have arrived.
-                peers.engine.borrow_mut().withdraw_request(peers.engine_now_ms(), inbox);
-                peers.timers.rearm(&peers);
+            if is_remote {
+                peers.outlet.calls().note_way(caller.waiter, caller.id, true);
             }
-            let waiter = peers.engine.borrow_mut().close_inbox(inbox);
-            if let Some(waiter) = waiter {
-                peers.outlet.give(waiter, WaitResult::Refused(refusal));
+            if let Outcome::Refused(refusal) = outcome {
+                peers.refuse_call(caller.inbox, refusal);
             }
         })
         .detach();
+    }
+
+    pub(super) fn refuse_call(&self, inbox: InboxId, refusal: ApiError) {
+        if refusal.code == Code::EphemeralForwardFailed && !refusal.is_not_sent {
+            // It may have arrived.
+            self.engine.borrow_mut().withdraw_request(self.engine_now_ms(), inbox);
+            self.timers.rearm(self);
+        }
+        let waiter = self.engine.borrow_mut().close_inbox(inbox);
+        if let Some(waiter) = waiter {
+            self.outlet.give(waiter, WaitResult::Refused(refusal));
+        }
     }
 }

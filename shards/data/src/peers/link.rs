@@ -24,6 +24,7 @@ use queen_wire::{
 };
 
 use super::{
+    batches::OpenBatch,
     convert,
     declarations::Missed,
     dial::dial,
@@ -111,6 +112,7 @@ pub(crate) struct Link {
     lost: Notify,
     lost_at: Cell<Option<Instant>>,
     pub(super) unconfirmed: Unconfirmed,
+    pub(super) batch: OpenBatch,
     /// The declarations that were not announced over it.
     pub(super) missed: Missed,
     /// The half of its credit that calls and their replies may use.
@@ -158,6 +160,7 @@ impl Link {
             lost: Notify::default(),
             lost_at: Cell::new(None),
             unconfirmed: Unconfirmed::default(),
+            batch: OpenBatch::default(),
             missed: Missed::default(),
             calls: Rc::new(Semaphore::new(Limits::default().credit as usize / 2)),
             reports: Semaphore::new(REPORTS_MAX),
@@ -239,8 +242,14 @@ impl Link {
         waits && self.silent_since.get().elapsed() >= time
     }
 
-    /// Sends a request to the member.
+    /// Whether it is up, and the member serves batches and looks.
+    pub(super) fn has_shortcuts(&self) -> bool {
+        self.is_up() && self.connection.borrow().as_ref().is_some_and(Dialing::has_shortcuts)
+    }
+
+    /// Sends a request to the member, behind the open batch.
     pub(super) fn ask(self: &Rc<Self>, request: &Request) -> Result<OutstandingRequest, ApiError> {
+        self.batch.send(self);
         let mut connection = self.connection.borrow_mut();
         let Some(connection) = &mut *connection else { return Err(self.unreachable()) };
         if connection.outstanding() == 0 {
@@ -451,7 +460,8 @@ pub(super) async fn run(peers: &Rc<Peers>, link: &Rc<Link>, path: &Path, on_up: 
     let Some(cluster) = &peers.node.cluster else { return Ok(()) };
     let member = link.member();
     let next_hop = if let Path::Through(relay) = path { relay } else { member };
-    let (mut stream, early) = timeout(CONNECT_TIMEOUT, dial(cluster, next_hop)).await.ok_or_else(timed_out)??;
+    let (mut stream, early) =
+        timeout(CONNECT_TIMEOUT, dial(peers, cluster, next_hop)).await.ok_or_else(timed_out)??;
     let secret = if matches!(path, Path::WithNewSecret) { cluster.secret().only(false) } else { cluster.secret() };
     let begin = |id: &str, dialled: &str| {
         Dialing::new(secret.clone(), &cluster.me, id, dialled, &rt::random::salt(), Limits::default())
@@ -564,6 +574,7 @@ impl LinkDriver<'_> {
                 Read::Frame { consumed, event } => {
                     start += consumed;
                     coop::spend(FRAME_UNITS);
+                    self.peers.metrics.counters_mut().link_frames += 1;
                     self.link.silent_since.set(Instant::now());
                     self.link.probed_at.set(None);
                     if let Some(DialingEvent::Answer { id, token, mut answer }) = event {

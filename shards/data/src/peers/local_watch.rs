@@ -58,23 +58,28 @@ impl LocalWatch {
     }
 }
 
+impl Peers {
+    /// Waits until a shard of this node would answer a pop. Returns that shard, and what it has said.
+    pub(super) fn look_at_shards(&self, pop: &PopAsk) -> impl Future<Output = (ShardId, Answer)> + use<> {
+        let sole = self.owner_of_pop(pop.key.tenant, &pop.key.queue, pop.partition.as_deref());
+        let shards = sole.map_or(0..self.lanes.shards() as ShardId, |owner| owner..owner + 1);
+        let look = || Ask::Look(Box::new(PopAsk { unless_empty: true, ..pop.clone() }), None);
+        let mut looks = Vec::from_iter(shards.map(|to| (to, self.lanes.ask_parked(to, look()))));
+        poll_fn(move |cx| {
+            let mut polled =
+                looks.iter_mut().map(|(to, look)| Pin::new(look).poll(cx).map(|reply| (*to, reply.answer)));
+            polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
+        })
+    }
+}
+
 async fn watch(peers: Rc<Peers>, pop: PopAsk, end_ms: Millis, is_taking: Rc<Cell<bool>>) -> Outcome {
     let entry = WatchEntry::join(&peers, &pop);
     poll_fn(|cx| peers.local_watches.poll_turn(&entry.key, &entry.turn, cx)).await;
     let ask = |wait_ms| Box::new(PopAsk { wait_ms, unless_empty: true, ..pop.clone() });
     let left_ms = || end_ms.saturating_sub(peers.now_ms());
     while left_ms() > 0 {
-        let sole = peers.sole_owner(pop.key.tenant, &pop.key.queue);
-        let shards = sole.map_or(0..peers.lanes.shards() as ShardId, |owner| owner..owner + 1);
-        let mut looks =
-            Vec::from_iter(shards.map(|to| (to, peers.lanes.ask_parked(to, Ask::Look(ask(left_ms()), None)))));
-        let (shard, looked) = poll_fn(|cx| {
-            let mut polled =
-                looks.iter_mut().map(|(to, look)| Pin::new(look).poll(cx).map(|reply| (*to, reply.answer)));
-            polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
-        })
-        .await;
-        drop(looks);
+        let (shard, looked) = peers.look_at_shards(&ask(left_ms())).await;
         let answer = if matches!(looked, Answer::Looked { .. }) {
             is_taking.set(true);
             let reply = peers.lanes.ask_parked(shard, Ask::Take(ask(0))).await;

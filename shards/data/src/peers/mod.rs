@@ -4,6 +4,7 @@
 //! - A data shard has a [`link`] to each other member, at the member's HTTP port ([`dial`]). It sends the requests that
 //!   the member owns over this link ([`request`]). At the other end, the shard that accepted the connection passes them
 //!   to the shard that owns the queue ([`serve`](mod@serve)).
+//! - Calls and replies cross in [`batches`], unless a worker [`nearby`] takes the call.
 //! - While a link is down, a [`spare`] one goes through a third member ([`relay`]).
 //! - Calls go around a member that is quiet ([`detours`]), and replies do not wait for one ([`unconfirmed`]).
 //! - When the members change, partitions move to their new owners ([`handover`]). A new owner defers requests until the
@@ -19,6 +20,7 @@
 
 mod acks;
 mod administer;
+mod batches;
 mod broadcast;
 mod convert;
 mod declarations;
@@ -34,6 +36,7 @@ mod links;
 mod local_watch;
 mod members;
 mod moved_inbox;
+mod nearby;
 mod notices;
 mod pipe;
 mod placement;
@@ -84,6 +87,7 @@ pub(crate) struct Peers {
     declarations: Declarations,
     inbox_holders: InboxHolders,
     homes: homes::Homes,
+    nearby: nearby::Nearby,
     /// The pops that wait at another node, and take turns at a [`local_watch`].
     local_watches: WaitLists<GroupKey>,
     /// The number of connections that are links of other nodes. They stay open until the process ends.
@@ -108,6 +112,7 @@ impl Peers {
             declarations: Declarations::default(),
             inbox_holders: InboxHolders::default(),
             homes: homes::Homes::default(),
+            nearby: nearby::Nearby::default(),
             local_watches: WaitLists::default(),
             accepted_links: Cell::new(0),
             unconfirmed: Cell::new(0),

@@ -10,6 +10,7 @@ use queen_cluster::{Owner, owner_of};
 use queen_ephemeral::inbox;
 use queen_fabric::port::Reply;
 use queen_ids::{PartitionKey, TenantId};
+use queen_wire::peer;
 
 use super::{AckOwner, DEFAULT_PARTITION, convert, request::RoutedRequest};
 use crate::{
@@ -23,7 +24,7 @@ use crate::{
 };
 
 /// What a request or a reply takes on its way to another shard or node, besides its payload.
-const FORWARDING_BYTES: usize = 1024;
+pub(super) const FORWARDING_BYTES: usize = 1024;
 
 impl Peers {
     /// The owner of a partition or an inbox.
@@ -47,6 +48,11 @@ impl Peers {
     /// Sends a push to the owner of its partition.
     pub(crate) fn route_push(self: &Rc<Self>, owner: Owner, push: Box<PushAsk>) -> Result<Operation, ApiError> {
         if owner != Owner::Local && inbox::is_inbox(&push.key.queue) {
+            if let Owner::Remote(member) = &owner
+                && let Some(batched) = self.links.get(&member.id).and_then(|link| self.batch_reply(&link, &push, false))
+            {
+                return Ok(batched);
+            }
             return Ok(Operation::detached(self.forward_call(&owner, push)?, true));
         }
         self.send_push(&owner, push)
@@ -84,7 +90,7 @@ impl Peers {
         // A pop that waits may take minutes. It counts as a parked pop, and takes no credit of the lane.
         let permit = waits.then(|| self.park_permit(tenant)).transpose()?;
         if may_move || self.owner_of(tenant, &pop.key.queue, partition) != Owner::Local {
-            return RoutedRequest::start(self, tenant, convert::peer_pop(pop), permit);
+            return RoutedRequest::start(self, tenant, peer::Ask::Pop(convert::peer_pop(pop)), permit);
         }
         let asked = self.ask_owner(Ask::Pop(Box::new(pop)))?;
         Ok(match permit {
@@ -114,7 +120,7 @@ impl Peers {
         match ask {
             Ask::Push(push) => self.route_push(Owner::Pending, push),
             Ask::PushShared(push) => RoutedRequest::start_push(self, (*push).into()),
-            Ask::Pop(pop) => RoutedRequest::start(self, pop.key.tenant, convert::peer_pop(*pop), None),
+            Ask::Pop(pop) => RoutedRequest::start(self, pop.key.tenant, peer::Ask::Pop(convert::peer_pop(*pop)), None),
             other => unreachable!("no shard returns {other:?}"),
         }
     }

@@ -28,7 +28,7 @@ pub(super) const PREFIX: &str = "relay/";
 pub(super) async fn carry(peers: &Peers, cluster: &Cluster, near: &mut Pipe<'_>, to: &str) -> io::Result<()> {
     let member = peers.links.reached_directly(to).ok_or(io::ErrorKind::HostUnreachable)?;
     let (mut stream, early) =
-        timeout(CONNECT_TIMEOUT, dial(cluster, &member)).await.ok_or(io::ErrorKind::TimedOut)??;
+        timeout(CONNECT_TIMEOUT, dial(peers, cluster, &member)).await.ok_or(io::ErrorKind::TimedOut)??;
     let mut far = Pipe::new(peers, &mut stream, early, SILENCE_TIMEOUT)?;
     let mut is_near_first = true;
     poll_fn(|cx| {

@@ -117,6 +117,24 @@ impl RoutedRequest {
         Self { is_of_call, may_divert, ..Self::new(peers, tenant, convert::peer_push(push)?, None) }.into_operation()
     }
 
+    /// The same for a call or a reply that was in a [batch](super::batches) since `began_ms`. It has an answer unless it was not sent.
+    pub(super) fn resume(
+        peers: &Rc<Peers>,
+        tenant: TenantId,
+        push: Push,
+        began_ms: Millis,
+        answer: Option<Result<Answer, ConnectionLost>>,
+    ) -> Result<Operation, ApiError> {
+        let may_divert = detours::has_deadline(&push.partition, push.purpose);
+        let mut request = Self { is_of_call: true, may_divert, ..Self::new(peers, tenant, Ask::Push(push), None) };
+        request.wait_ends_ms = began_ms + request.request.ask.wait_ms().unwrap_or(0);
+        match answer {
+            Some(answer) => request.try_again(answer)?,
+            None => request.route()?,
+        }
+        Ok(Operation::Remote(Box::new(request)))
+    }
+
     /// The same for a [`SecondPop`].
     pub(super) fn start_second(peers: &Rc<Peers>, tenant: TenantId, pop: Pop) -> Result<Operation, ApiError> {
         Self { may_divert: true, ..Self::new(peers, tenant, Ask::Pop(pop), None) }.into_operation()
@@ -267,6 +285,24 @@ impl RoutedRequest {
         Ok(())
     }
 
+    /// Goes on after another node has not served the request.
+    fn try_again(&mut self, answer: Result<Answer, ConnectionLost>) -> Result<(), ApiError> {
+        match answer {
+            Ok(Answer::Moved { .. }) if self.is_diverted => self.proceed(Err(ApiError::owner_moved().into())),
+            Ok(Answer::Moved { owner }) => self.follow(&owner),
+            Ok(Answer::Refused(refusal)) => match convert::local_error(refusal) {
+                error if error.code == Code::OwnerMoved => self.proceed(Err(error.into())),
+                error => Err(error),
+            },
+            Ok(_) => Err(ApiError::forward_failed("The owner sent an unexpected answer")),
+            Err(ConnectionLost) => {
+                let lost = "The connection to the owner was lost before it answered; the request may have been done";
+                let error = ApiError::forward_failed(lost);
+                self.proceed(Err(Failure { rejection: Some(Rejection::ConnectionLost), error }))
+            }
+        }
+    }
+
     /// The node that was asked does not own the partition. It may know who does.
     fn follow(&mut self, owner: &str) -> Result<(), ApiError> {
         // The link to a former member is closed as soon as that is known to have restarted.
@@ -365,24 +401,12 @@ impl RoutedRequest {
                 Stage::Remote(sent) => match ready!(sent.poll(cx)) {
                     Ok(Answer::Pushed(messages)) => return Poll::Ready(Outcome::Pushed(messages)),
                     Ok(Answer::Popped { messages, has_claim }) => {
-                        let claimed = has_claim.then(|| DeliveryClaim::OtherNode(Box::new(sent.claim())));
+                        let claimed = has_claim.then(|| DeliveryClaim::Elsewhere(Box::new(sent.claim())));
                         return Poll::Ready(Outcome::popped(messages, claimed, &self.peers));
                     }
                     Ok(Answer::Replied(payload)) => return Poll::Ready(Outcome::Replied(payload)),
                     Ok(Answer::Acked(results)) => return Poll::Ready(Outcome::Acked(convert::local_results(results))),
-                    Ok(Answer::Moved { .. }) if self.is_diverted => self.proceed(Err(ApiError::owner_moved().into())),
-                    Ok(Answer::Moved { owner }) => self.follow(&owner),
-                    Ok(Answer::Refused(refusal)) => match convert::local_error(refusal) {
-                        error if error.code == Code::OwnerMoved => self.proceed(Err(error.into())),
-                        error => Err(error),
-                    },
-                    Ok(_) => Err(ApiError::forward_failed("The owner sent an unexpected answer")),
-                    Err(ConnectionLost) => {
-                        let lost =
-                            "The connection to the owner was lost before it answered; the request may have been done";
-                        let error = ApiError::forward_failed(lost);
-                        self.proceed(Err(Failure { rejection: Some(Rejection::ConnectionLost), error }))
-                    }
+                    rejected => self.try_again(rejected),
                 },
                 Stage::Paused(pause) | Stage::HeldBack(pause) => {
                     ready!(pause.poll(cx));

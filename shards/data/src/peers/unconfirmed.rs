@@ -3,6 +3,7 @@
 
 use std::{cell::Cell, future::poll_fn, rc::Rc, time::Duration};
 
+use futures_util::FutureExt;
 use queen_runtime as rt;
 
 use super::{Owner, Peers, link::Link};
@@ -21,45 +22,72 @@ const REPLY_BYTES: usize = 1024;
 
 /// The bytes of a link's replies whose senders no longer wait.
 #[derive(Default)]
-pub(super) struct Unconfirmed(Cell<usize>);
+pub(super) struct Unconfirmed(Rc<Cell<usize>>);
+
+impl Unconfirmed {
+    /// Counts replies with so many bytes of payloads, until they are `sent`.
+    pub(super) fn count<F: Future>(
+        &self,
+        replies: usize,
+        payload_bytes: usize,
+        sent: F,
+    ) -> impl Future<Output = F::Output> + use<F> {
+        let (all, bytes) = (Rc::clone(&self.0), replies * REPLY_BYTES + payload_bytes);
+        all.update(|all| all + bytes);
+        sent.inspect(move |_| all.update(|all| all - bytes))
+    }
+}
 
 fn is_silent(link: &Link) -> bool {
     !link.is_up() || link.is_silent_for(SILENT_MAX)
 }
 
+/// Awaits a confirmation for as long as the link is not silent.
+pub(super) async fn unless_silent<T>(link: &Link, mut confirmed: impl Future<Output = T> + Unpin) -> Option<T> {
+    loop {
+        let outcome = rt::timeout(SILENT_MAX, &mut confirmed).await;
+        if outcome.is_some() || is_silent(link) {
+            return outcome;
+        }
+    }
+}
+
 impl Peers {
-    /// Sends a reply with `send`, and confirms it early if the owner of its inbox is silent.
+    /// Sends a reply, and confirms it early if the owner of its inbox is silent. `send` does that if it `needs_check`, or has to go alone.
     pub(crate) fn send_reply(
         self: &Rc<Self>,
         owner: &Owner,
         reply: PushAsk,
+        needs_check: bool,
         send: impl FnOnce(PushAsk) -> Result<Operation, ApiError>,
     ) -> Result<Operation, ApiError> {
         let Owner::Remote(member) = owner else { return send(reply) };
         let Some(link) = self.links.get(&member.id) else { return send(reply) };
         // A link on which only pops wait is silent too, but has no such replies.
-        let mut is_given_up = link.unconfirmed.0.get() > 0 && is_silent(&link);
+        let is_given_up = link.unconfirmed.0.get() > 0 && is_silent(&link);
         if is_given_up && link.unconfirmed.0.get() >= BYTES_MAX {
             return Err(ApiError::overloaded(&format!(
                 "Too many replies wait for node {}, which is silent",
                 member.id
             )));
         }
-        let (messages, bytes) = (reply.ends.len() as u32, REPLY_BYTES + reply.bytes.len());
+        if !needs_check
+            && !is_given_up
+            && let Some(batched) = self.batch_reply(&link, &reply, true)
+        {
+            return Ok(batched);
+        }
+        let (messages, bytes) = (reply.ends.len() as u32, reply.bytes.len());
         let (mut sent, peers) = (send(reply)?, Rc::clone(self));
         let outcome = Box::pin(async move {
-            while !is_given_up {
-                if let Some(outcome) = rt::timeout(SILENT_MAX, poll_fn(|cx| sent.poll(cx))).await {
-                    return outcome;
-                }
-                is_given_up = is_silent(&link);
+            if !is_given_up && let Some(outcome) = unless_silent(&link, poll_fn(|cx| sent.poll(cx))).await {
+                return outcome;
             }
-            link.unconfirmed.0.update(|all| all + bytes);
+            let counted = link.unconfirmed.count(1, bytes, sent.outcome());
             let finish = async move {
-                if let Outcome::Refused(_) = sent.outcome().await {
+                if let Outcome::Refused(_) = counted.await {
                     peers.engine.borrow_mut().count_late_replies(messages.into());
                 }
-                link.unconfirmed.0.update(|all| all - bytes);
             };
             rt::spawn_local(finish).detach();
             Outcome::Pushed(messages)

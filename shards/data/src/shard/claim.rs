@@ -8,7 +8,7 @@ use crate::shard::{
     protocol::{DataProtocol, Tell},
 };
 
-/// A claim on messages of another node.
+/// A claim on messages that no engine of this node keeps.
 pub(crate) trait RemoteClaim {
     /// The messages have reached the client.
     fn confirm(self: Box<Self>);
@@ -25,8 +25,8 @@ pub(crate) enum DeliveryClaim {
     ThisShard(Claim),
     /// They are another shard's of this node.
     OtherShard(Claim, FollowUp<DataProtocol>),
-    /// They are another node's.
-    OtherNode(Box<dyn RemoteClaim>),
+    /// They are another node's, or calls that have passed their owner by.
+    Elsewhere(Box<dyn RemoteClaim>),
 }
 
 impl DeliveryClaim {
@@ -35,7 +35,7 @@ impl DeliveryClaim {
         match self {
             Self::ThisShard(claim) => shard.confirm_here(claim),
             Self::OtherShard(claim, follow) => follow.tell(Tell::Confirm(claim)),
-            Self::OtherNode(claim) => claim.confirm(),
+            Self::Elsewhere(claim) => claim.confirm(),
         }
     }
 
@@ -52,7 +52,7 @@ impl DeliveryClaim {
         match self {
             Self::ThisShard(claim) => shard.requeue_here(claim),
             Self::OtherShard(claim, follow) => follow.tell(Tell::Requeue(claim)),
-            Self::OtherNode(claim) => claim.requeue(),
+            Self::Elsewhere(claim) => claim.requeue(),
         }
     }
 }

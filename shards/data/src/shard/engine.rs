@@ -5,11 +5,13 @@
 
 use std::cell::RefMut;
 
+use queen_cluster::DEFAULT_PARTITION;
 use queen_coop as coop;
 use queen_ephemeral::{
-    AckStatus, Claim, DepthScan, Engine, GroupDrain, InboxAddress, Millis, Policy, Pop, Popped as Outcome, PushError,
-    QueueRow, Request, SharedPayloads, Sink, WaiterId,
+    AckStatus, Claim, DepthScan, Engine, GroupDrain, InboxAddress, Millis, PassedCall, Policy, Pop, Popped as Outcome,
+    PushError, QueueRow, Request, SharedPayloads, Sink, WaiterId,
     inbox::{self, GeneratedName},
+    reply_to_bytes,
 };
 use queen_ids::{GroupKey, NoReplyReason, QueueKey, TenantId};
 use queen_runtime as rt;
@@ -19,9 +21,10 @@ use crate::shard::{
     Shard,
     error::ApiError,
     held_pushes::Pushed,
-    outlet::OwnedReply,
+    outlet::{ImmediateDelivery, OwnedReply},
     protocol::{AckResults, Answer, DepthAsk, Piece, PushAsk, ScanAsk, SharedPush},
-    waiters::{WaitResult, WaiterPosition},
+    reply::Messages,
+    waiters::{IMMEDIATE, WaitResult, WaiterPosition},
 };
 
 /// The memory that a push may need besides its messages: for a new queue, a partition and their names.
@@ -213,6 +216,24 @@ impl Shard {
         let popped = self.engine_now().pop(now_ms, &pop, waiter, &mut &self.outlet);
         self.timers.rearm(self);
         popped.map_err(|error| self.retryable_while_counting(pop.tenant, ApiError::pop(error, pop.queue)))
+    }
+
+    /// [Passes](Engine::pass_calls) the first of these calls to a pop. Returns their number and their JSON, if there are any.
+    pub(crate) fn pass_calls_here<'c>(
+        &self,
+        pop: &Pop<'_>,
+        calls: impl Iterator<Item = PassedCall<'c>> + Clone,
+    ) -> Option<(usize, Messages)> {
+        let (bytes, records_bytes) = calls.clone().fold((0, PUSH_RECORDS_BYTES), |(bytes, records_bytes), call| {
+            let name_bytes = reply_to_bytes(Some(call.request.0)) as u64;
+            (bytes + call.payload.len() as u64, records_bytes + MESSAGE_RECORD_BYTES + name_bytes)
+        });
+        self.make_room(pop.tenant, pop.queue, bytes, bytes + records_bytes);
+        let (now_ms, sink) = (self.engine_now_ms(), &mut &self.outlet);
+        let passed = self.engine_now().pass_calls(now_ms, (pop, IMMEDIATE), DEFAULT_PARTITION, calls, sink);
+        self.timers.rearm(self);
+        let ImmediateDelivery { messages, large, .. } = (passed > 0).then(|| self.outlet.immediate().take())?;
+        Some((passed, large.map_or_else(|| Messages::charged(messages, &self.node.unsent), |popped| popped.messages)?))
     }
 
     /// Removes a waiter whose client has disconnected.

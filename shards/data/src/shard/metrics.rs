@@ -43,6 +43,10 @@ pub(crate) struct Counters {
     pub(crate) lag_samples: u64,
     /// Requests that were forwarded to another node.
     pub(crate) forwarded: u64,
+    /// Frames that have arrived on peer links.
+    pub(crate) link_frames: u64,
+    /// Calls that a worker nearby has got without their owner.
+    pub(crate) nearby_calls: u64,
     pub(crate) durable_pushed: u64,
     /// Messages that pops received from the log.
     pub(crate) durable_popped: u64,

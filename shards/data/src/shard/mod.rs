@@ -45,6 +45,7 @@ mod tenant_counts;
 pub(crate) mod timers;
 pub(crate) mod users;
 pub(crate) mod waiters;
+mod worker_hints;
 
 use std::{
     cell::RefCell,

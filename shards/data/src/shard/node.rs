@@ -32,6 +32,7 @@ use queen_runtime::{self as rt, LogLimit};
 use queen_wire::mesh::{Identity, Secret};
 use rustls::ClientConfig;
 
+use super::worker_hints::WorkerHints;
 use crate::shard::{
     child::ChildReport,
     config::DataConfig,
@@ -165,6 +166,7 @@ pub struct Node {
     pub(crate) buffered: Pool,
     /// Which link of another broker may complete a large message when `buffered` is used up.
     pub(crate) link_turns: Turns,
+    pub(crate) worker_hints: WorkerHints,
     /// What open calls hold of `buffered`.
     pub(super) calls_share: Pool,
     pub(crate) unsent: UnsentBudget,
@@ -240,6 +242,7 @@ impl Node {
             kafka: config.kafka.as_deref().map(KafkaShared::new),
             buffered: Pool::new(config.max_buffered_bytes),
             link_turns: Turns::default(),
+            worker_hints: WorkerHints::default(),
             calls_share: super::calls::assured_share(config.max_buffered_bytes),
             unsent: UnsentBudget::new(config.max_unsent_bytes),
             rates: Rates::default(),

@@ -58,8 +58,12 @@ pub enum Ask {
     Connection(std::os::fd::OwnedFd),
     /// Serve a connection that keeps asking this shard, or that comes back to it.
     Move(Box<MovedConnection>),
+    /// Serve a link that another node has opened.
+    Link(Box<DetachedStream>),
     /// Append messages.
     Push(Box<PushAsk>),
+    /// Give a call to a worker that waits on this shard. Answered by [`Answer::Taken`], or else by [`Answer::Moved`].
+    Offer(Box<PushAsk>),
     /// The same for a large one.
     PushShared(Box<SharedPush>),
     /// Take messages, or wait for them.

@@ -59,8 +59,8 @@ mod wheel;
 pub use delivery::{Claim, Delivery, DetachedDelivery, Message, Sink};
 pub use engine::{
     BacklogScan, CountedQueue, DepthScan, DetachedPartition, Engine, GROUP_BYTES, INBOX_BYTES, LEASE_BYTES,
-    MESSAGE_BYTES, MeterScan, Notice, NoticeKind, PARKED_BYTES, PARTITION_BYTES, PartitionRow, PutInError, PutInLimits,
-    QUEUE_BYTES, ScanPosition, UnparkedPop, Waiting,
+    MESSAGE_BYTES, MeterScan, Notice, NoticeKind, PARKED_BYTES, PARTITION_BYTES, PartitionRow, PassedCall, PutInError,
+    PutInLimits, QUEUE_BYTES, ScanPosition, UnparkedPop, Waiting,
 };
 pub use id::MessageId;
 pub use inbox::InboxId;

@@ -98,7 +98,10 @@ pub(crate) async fn serve(
                 connection.await_key_of_head(until).await;
                 Ok(())
             }
-            Next::Upgrade => {
+            Next::Upgrade(to) if to != edge.id() && connection.input.bytes.is_empty() => {
+                return drop(edge.lanes.ask_parked(to, Ask::Link(Box::new(connection.stream.detach()))));
+            }
+            Next::Upgrade(_) => {
                 let early = connection.input.take_rest();
                 connection.timer.disarm();
                 drop(connection.late.take());
@@ -139,8 +142,8 @@ enum Next {
     AwaitKey(Box<UnverifiedRequest>),
     /// Wait until this many key fetches have ended, before the body of a request is read.
     AwaitKeyOfHead(u64),
-    /// Become a peer link.
-    Upgrade,
+    /// Become a peer link of this shard.
+    Upgrade(ShardId),
     /// Become a link of a Rembus component.
     Link(Box<AdmittedLink>),
     /// Go on at another shard.
@@ -231,7 +234,7 @@ impl Connection {
                 | Next::AwaitResponse(_)
                 | Next::AwaitKey(_)
                 | Next::AwaitKeyOfHead(_)
-                | Next::Upgrade
+                | Next::Upgrade(_)
                 | Next::Link(_)
                 | Next::Move { .. }
                 | Next::Close => {
@@ -329,7 +332,7 @@ impl Connection {
             | Next::ServeLarge
             | Next::AwaitResponse(_)
             | Next::AwaitKey(_)
-            | Next::Upgrade
+            | Next::Upgrade(_)
             | Next::Move { .. }
             | Next::Link(_) => {
                 self.input.keep_ahead(&bytes[consumed..], &self.edge.limits);
@@ -380,10 +383,10 @@ impl Connection {
                     out.fail(&error);
                     break Next::Close;
                 }
-                Decoded::Request { request, consumed: taken } if edge.is_peer_link(&request) => {
+                Decoded::Request { request, consumed: taken } if let Some(shard) = edge.shard_of_link(&request) => {
                     out.append_raw(SWITCHING);
                     consumed += taken;
-                    break Next::Upgrade;
+                    break Next::Upgrade(shard);
                 }
                 Decoded::Request { request, consumed: taken }
                     if self.late.is_some() && !is_probe(request.path) && !edge.brings_last_replies(&request) =>

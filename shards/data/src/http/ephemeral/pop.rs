@@ -88,8 +88,14 @@ impl Edge {
     /// queue.
     pub(super) fn pending_pop(self: &Rc<Self>, call: &Call<'_>, pop: Pop<'_>) -> Result<Operation, ApiError> {
         // In a cluster, a pop that waits may have to follow its partition to another node.
-        let may_move = self.node.cluster.is_some() && pop.wait_ms > 0;
-        if self.is_local(&pop) && !may_move { self.pop_or_park(call, pop) } else { self.route_pop(pop_ask(&pop)) }
+        let stays = self.is_local(&pop) && (self.node.cluster.is_none() || pop.wait_ms == 0);
+        if self.may_wait_nearby(&pop) {
+            self.wait_nearby(pop_ask(&pop))
+        } else if stays {
+            self.pop_or_park(call, pop)
+        } else {
+            self.route_pop(pop_ask(&pop))
+        }
     }
 
     /// Takes what this shard's engine has at the moment. `None` if the pop cannot be served that way.

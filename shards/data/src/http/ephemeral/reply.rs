@@ -52,14 +52,21 @@ impl Edge {
         owner: &Owner,
         reply: PushAsk,
     ) -> Result<Operation, ApiError> {
+        let needs_check = call.guard.has_limits();
+        if !needs_check {
+            call.guard.checklist.require_all()?;
+        }
         let send = |reply| {
-            if call.guard.has_limits() {
+            if needs_check {
                 return Ok(self.forward_reply(call.guard.clone(), reply));
             }
-            call.guard.checklist.require_all()?;
             self.route_push(owner.clone(), Box::new(reply))
         };
-        if self.may_be_screened(&reply.key.queue) { send(reply) } else { self.send_reply(owner, reply, send) }
+        if self.may_be_screened(&reply.key.queue) {
+            send(reply)
+        } else {
+            self.send_reply(owner, reply, needs_check, send)
+        }
     }
 
     /// Whether a push is a reply that may be late, and meet another user's inbox of the same name. It has to be screened before

@@ -71,7 +71,12 @@ impl Edge {
         }
         let permit = self.park_permit(call.tenant).inspect_err(count)?;
         if request.reply_to.is_none() {
-            self.note_owner(Some(self.owner(request.tenant, request.queue, request.partition)));
+            let stays = request.has_deadline && self.has_workers_here(request.tenant, request.queue);
+            self.note_owner(Some(if stays {
+                self.id()
+            } else {
+                self.owner(request.tenant, request.queue, request.partition)
+            }));
         }
         let inbox_owner = match request.reply_to {
             Some(name) => self.owner_of(request.tenant, name, DEFAULT_PARTITION),

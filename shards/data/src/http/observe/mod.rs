@@ -48,6 +48,8 @@ const ENGINE: &str = "thread-per-core";
 impl Edge {
     /// The current counters of this shard.
     pub(crate) fn observe_here(&self) -> Observation {
+        let mut engine = self.engine.borrow().stats();
+        engine.parked += self.pops_nearby();
         Observation {
             connections: self.connections.used(),
             waiting: self.parked.used(),
@@ -59,7 +61,7 @@ impl Edge {
             members_version: self.mesh.members_version(),
             routes: self.metrics.routes(),
             delivered: self.outlet.delivery_times(),
-            engine: self.engine.borrow().stats(),
+            engine,
             lanes: self.lanes.counters(),
             store: self.store.counters(),
             stored_by_hour: self.metrics.stored_by_hour(),

@@ -293,6 +293,16 @@ fn ephemeral_families(page: &mut Page, node: &Node, shards: &[Observation]) {
         sum(|shard| shard.counters.forwarded),
     );
     page.single(
+        "queen_ephemeral_nearby_calls_total",
+        "Calls that a worker at the caller's broker has got without their queue's owner.",
+        sum(|shard| shard.counters.nearby_calls),
+    );
+    page.single(
+        "queen_peer_link_frames_total",
+        "Frames that have arrived on links between brokers.",
+        sum(|shard| shard.counters.link_frames),
+    );
+    page.single(
         "queen_ephemeral_wipes_total",
         "Partitions whose messages were dropped because their handover failed.",
         node.handed.wiped.load(Ordering::Relaxed),

@@ -85,7 +85,7 @@ impl ForwardedRequests {
             };
             let claim = leased.map(|leased| {
                 requests.unconfirmed.borrow_mut().insert(id, leased);
-                DeliveryClaim::OtherNode(Box::new(LeaseClaim(Rc::clone(&requests), id)))
+                DeliveryClaim::Elsewhere(Box::new(LeaseClaim(Rc::clone(&requests), id)))
             });
             let bytes = rt::sliced(size / coop::UNIT_BYTES, || HomeAnswer::Served(answer).write()).await;
             while is_link_full() {

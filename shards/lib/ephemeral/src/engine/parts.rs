@@ -124,7 +124,7 @@ impl Engine {
         self.queues[queue].part().map_or((limits.max_length, limits.max_bytes), |part| part.bounds(limits))
     }
 
-    /// Does what a pop of any partition does, but takes nothing. If it parks, [`Sink::wake`] tells when that pop would be answered.
+    /// Does what a pop does, but takes nothing. If it parks, [`Sink::wake`] tells when that pop would be answered.
     /// A look at a queue that is not sharded is for a pop that waits at another node, so it does not count as parked.
     ///
     /// # Errors
@@ -136,11 +136,14 @@ impl Engine {
         waiter: WaiterId,
         sink: &mut S,
     ) -> Result<Looked, PopError> {
-        debug_assert!(request.partition.is_none());
         let (queue, group) = self.admit_pop(now_ms, request)?;
         self.mark_used(queue);
         let gathers = request.wait_ms > 0 && self.limits(queue).window.is_some();
-        match self.first_push_us(queue, group).filter(|_| !gathers) {
+        let place = match request.partition {
+            Some(name) => self.find_partition(queue, name),
+            None => self.first_place(queue, group),
+        };
+        match place.and_then(|place| self.first_push_us(queue, group, place)).filter(|_| !gathers) {
             Some(pushed_us) => return Ok(Looked::Available { pushed_us }),
             None if request.wait_ms == 0 => return Ok(Looked::Empty),
             None => {}
@@ -154,9 +157,8 @@ impl Engine {
         Ok(if self.waiters.find(park).is_some() { Looked::Parked(park) } else { Looked::Woken })
     }
 
-    /// When the first message that is available to a group was pushed.
-    pub(super) fn first_push_us(&mut self, queue: u32, group: u16) -> Option<i64> {
-        let place = self.first_place(queue, group)?;
+    /// When the first message that is available to a group in a partition was pushed.
+    pub(super) fn first_push_us(&self, queue: u32, group: u16, place: u32) -> Option<i64> {
         let partition = self.queues[queue].contents().partition(place);
         Some(partition.ring[partition.find(partition.head(group)?)?].pushed_at.since_us(PushTime::at(0)))
     }

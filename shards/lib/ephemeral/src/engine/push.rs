@@ -143,7 +143,7 @@ impl Engine {
     }
 
     /// Checks every limit before the first change.
-    fn plan<'p>(
+    pub(super) fn plan<'p>(
         &mut self,
         tenant: TenantId,
         queue: Option<u32>,
@@ -216,7 +216,7 @@ impl Engine {
         Ok(plan)
     }
 
-    fn append<'p>(
+    pub(super) fn append<'p>(
         &mut self,
         queue: u32,
         place: u32,
@@ -226,7 +226,7 @@ impl Engine {
         source: Source<'_>,
     ) {
         let request = source.request();
-        let pushed_at = PushTime::at(self.now_us);
+        let pushed_at = if let Source::Passed(_, at) = source { at } else { PushTime::at(self.now_us) };
         let name_bytes = messages * reply_to_bytes(request.map(|(inbox, _)| inbox)) as u64;
         let (partition, chunks) = self.queues[queue].contents_mut().split(place);
         partition.ring.reserve(messages as usize);
@@ -244,7 +244,7 @@ impl Engine {
         self.memory += bytes + name_bytes + messages * MESSAGE_BYTES;
         if let Some((_, terms)) = request {
             self.queues[queue].workers_mut();
-            if terms.has_deadline {
+            if terms.has_deadline && !matches!(source, Source::Passed(..)) {
                 self.add_deadline(queue, place, first, terms.id, pushed_at.end_of(terms));
             }
         }
@@ -257,9 +257,11 @@ impl Engine {
 
 /// Where the payloads of a push come from.
 #[derive(Clone, Copy)]
-enum Source<'a> {
+pub(super) enum Source<'a> {
     Push,
     Request(Request<'a>),
+    /// A call that leaves in the same step, and when it has arrived.
+    Passed(Request<'a>, PushTime),
     Shared(&'a SharedPayloads),
     Overdue(&'a SharedPayloads),
 }
@@ -268,19 +270,19 @@ impl<'a> Source<'a> {
     fn request(self) -> Option<Request<'a>> {
         match self {
             Self::Push => None,
-            Self::Request(request) => Some(request),
+            Self::Request(request) | Self::Passed(request, _) => Some(request),
             Self::Shared(shared) | Self::Overdue(shared) => shared.requests().next()?,
         }
     }
 }
 
 /// How a push fits into the queue's bounds.
-struct PushPlan {
+pub(super) struct PushPlan {
     messages: u64,
     /// How many of the push's first messages are dropped at once, because the push alone exceeds the bounds.
     skipped: u64,
     /// Payload bytes of the messages that are kept.
     bytes: u64,
     /// Whether older messages may have to be dropped.
-    trims: bool,
+    pub(super) trims: bool,
 }

@@ -286,7 +286,8 @@ impl Engine {
         let scope = if waiter.partition == NONE { Scope::Any } else { Scope::One(waiter.partition) };
         let (batch, bytes_max, auto_ack) = (waiter.batch, waiter.bytes_max, waiter.auto_ack);
         if waiter.is_look {
-            let Some(pushed_us) = self.first_push_us(queue, group) else { return false };
+            let place = if let Scope::One(place) = scope { Some(place) } else { self.first_place(queue, group) };
+            let Some(pushed_us) = place.and_then(|place| self.first_push_us(queue, group, place)) else { return false };
             self.unpark(index);
             sink.wake(id, pushed_us, self.woken_pops(queue));
             return true;

@@ -152,6 +152,7 @@ impl<C> Accepted<C> {
         let seals = proven.seals.ok_or(HandshakeError::Unexpected)?;
         self.is_by_previous = proven.with_previous_secret;
         self.link.trust(seals.forward, seals.back);
+        self.link.put_number(&Frame::Shortcuts);
         self.grant();
         Ok(Some(AcceptedEvent::Proved(proven.peer)))
     }

@@ -4,6 +4,7 @@ use queen_ids::AckOutcome;
 
 use super::{
     ask::MESSAGE_ID_BYTES_MAX,
+    batch::BATCH_PUSHES_MAX,
     codec::{FieldError, Reader, Writer},
     legacy,
     share::{DepthShare, QueueShare},
@@ -21,6 +22,8 @@ pub const REFUSAL_BYTES_MAX: usize = 1 << 10;
 pub enum Answer {
     /// A whole push was accepted: the number of its messages.
     Pushed(u32),
+    /// The pushes of a batch that were not accepted, by their indexes. Each is `Refused` or `Moved`.
+    Batched(Vec<(u16, Answer)>),
     /// A pop's messages, if it got any.
     Popped {
         /// JSON objects with commas between them.
@@ -57,7 +60,7 @@ pub enum Answer {
     Adopted,
     /// The node has nothing of the partition to hand over.
     Empty,
-    /// The node is still going to hand over the partition.
+    /// The node is still going to hand over the partition. To a look: it has messages.
     Coming,
     /// The node's share of a queue; `None` if it does not have the queue.
     Depth(Option<DepthShare>),
@@ -100,6 +103,7 @@ const QUEUES: u8 = 13;
 const POPPED: u8 = 14;
 const REPLIED: u8 = 15;
 const ACKED: u8 = 16;
+const BATCHED: u8 = 17;
 
 /// Each outcome in the order of its declaration, with its number on the wire.
 pub(super) const ACK_OUTCOMES: [(AckOutcome, u8); 4] =
@@ -137,6 +141,7 @@ impl Answer {
     pub(super) fn read(reader: &mut Reader<'_>) -> Result<Option<Self>, FieldError> {
         Ok(Some(match reader.u8()? {
             PUSHED => Self::Pushed(reader.u32()?),
+            BATCHED => Self::Batched(reader.list(BATCH_PUSHES_MAX, 2 + 4 + 1, Self::read_rejection)?),
             POPPED => Self::Popped { has_claim: reader.bool()?, messages: reader.bytes(usize::MAX)?.to_vec() },
             REPLIED => Self::Replied(reader.bytes(usize::MAX)?.to_vec()),
             ACKED => Self::Acked(
@@ -164,8 +169,29 @@ impl Answer {
         }))
     }
 
+    fn read_rejection(reader: &mut Reader<'_>) -> Result<(u16, Self), FieldError> {
+        let (index, bytes) = (reader.u16()?, reader.bytes(usize::MAX)?);
+        let answer = if matches!(bytes, [REFUSED | MOVED, ..]) { Self::read(&mut Reader::new(bytes))? } else { None };
+        Ok((index, answer.ok_or(FieldError::Value)?))
+    }
+
+    fn write_rejection(writer: &mut Writer, (index, answer): &(u16, Self)) {
+        let mut own = Writer::default();
+        answer.write(&mut own);
+        writer.u16(*index);
+        match own.finish() {
+            Ok(bytes) if matches!(answer, Self::Refused(_) | Self::Moved { .. }) => writer.bytes(&bytes, usize::MAX),
+            Ok(_) => writer.fail(FieldError::Value),
+            Err(fault) => writer.fail(fault),
+        }
+    }
+
     pub(super) fn write(&self, writer: &mut Writer) {
         match self {
+            Self::Batched(rejected) => {
+                writer.u8(BATCHED);
+                writer.list(rejected, BATCH_PUSHES_MAX, Self::write_rejection);
+            }
             Self::Pushed(messages) => {
                 writer.u8(PUSHED);
                 writer.u32(*messages);

@@ -6,6 +6,7 @@ use std::num::NonZeroU32;
 use queen_ids::{AckStatus, TenantId};
 
 use super::{
+    batch::Batch,
     codec::{FieldError, Reader, Writer},
     declaration::Declaration,
     handover::Chunk,
@@ -36,8 +37,12 @@ pub struct Request {
 pub enum Ask {
     /// Append messages. Answered by `Pushed`.
     Push(Push),
+    /// Make several pushes, each as if it had come alone. Answered by `Batched`.
+    Batch(Batch),
     /// Take messages, or wait for them. Answered by `Popped`.
     Pop(Pop),
+    /// Wait until this pop would get messages, but take none. Answered by `Coming`, or by `Empty` if the wait ends otherwise.
+    Look(Pop),
     /// Push a message and wait for its reply. Answered by `Replied`.
     Request(RequestReply),
     /// Acknowledge messages. Answered by `Acked`.
@@ -195,6 +200,8 @@ const REPORT: u8 = 16;
 /// A push with news of a call, which an older node must not take for a reply.
 const NOTICE: u8 = 17;
 const DURABLE: u8 = 18;
+const BATCH: u8 = 19;
+const LOOK: u8 = 20;
 
 fn name(reader: &mut Reader<'_>) -> Result<String, FieldError> {
     reader.text(NAME_BYTES_MAX)
@@ -217,7 +224,7 @@ impl Ask {
     #[must_use]
     pub fn waits(&self) -> bool {
         match self {
-            Self::Pop(pop) => pop.wait_ms > 0,
+            Self::Pop(pop) | Self::Look(pop) => pop.wait_ms > 0,
             // The store role's lane limits these, and a pulse must not wait for them.
             Self::Request(_) | Self::Durable(_) => true,
             _ => false,
@@ -257,15 +264,9 @@ impl Ask {
                     purpose => Self::Push(Push { purpose: purpose.unwrap_or_default(), ..push }),
                 }
             }
-            POP => Self::Pop(Pop {
-                queue: name(reader)?,
-                partition: optional_name(reader)?,
-                group: optional_name(reader)?,
-                batch: reader.u32()?,
-                auto_ack: reader.bool()?,
-                wait_ms: reader.u64()?,
-                bytes_max: reader.u32().ok().and_then(NonZeroU32::new),
-            }),
+            BATCH => Self::Batch(Batch::read(reader)?),
+            POP => Self::Pop(Pop::read(reader)?),
+            LOOK => Self::Look(Pop::read(reader)?),
             REQUEST => Self::Request(RequestReply {
                 queue: name(reader)?,
                 partition: name(reader)?,
@@ -297,16 +298,12 @@ impl Ask {
     pub(super) fn write(&self, writer: &mut Writer) {
         match self {
             Self::Push(push) => push.write(writer),
-            Self::Pop(pop) => {
-                writer.u8(POP);
-                put_names(writer, &[&pop.queue]);
-                put_optional_name(writer, pop.partition.as_deref());
-                put_optional_name(writer, pop.group.as_deref());
-                writer.u32(pop.batch);
-                writer.bool(pop.auto_ack);
-                writer.u64(pop.wait_ms);
-                pop.bytes_max.iter().for_each(|bytes| writer.u32(bytes.get()));
+            Self::Batch(batch) => {
+                writer.u8(BATCH);
+                batch.write(writer);
             }
+            Self::Pop(pop) => pop.write(POP, writer),
+            Self::Look(pop) => pop.write(LOOK, writer),
             Self::Request(request) => {
                 writer.u8(REQUEST);
                 put_names(writer, &[&request.queue, &request.partition]);
@@ -411,6 +408,31 @@ impl Push {
         writer.list(&self.ends, ITEMS_MAX, |writer, &end| writer.u32(end));
         writer.bytes(&self.bytes, usize::MAX);
         self.purpose.write(writer);
+    }
+}
+
+impl Pop {
+    fn read(reader: &mut Reader<'_>) -> Result<Self, FieldError> {
+        Ok(Self {
+            queue: name(reader)?,
+            partition: optional_name(reader)?,
+            group: optional_name(reader)?,
+            batch: reader.u32()?,
+            auto_ack: reader.bool()?,
+            wait_ms: reader.u64()?,
+            bytes_max: reader.u32().ok().and_then(NonZeroU32::new),
+        })
+    }
+
+    fn write(&self, kind: u8, writer: &mut Writer) {
+        writer.u8(kind);
+        put_names(writer, &[&self.queue]);
+        put_optional_name(writer, self.partition.as_deref());
+        put_optional_name(writer, self.group.as_deref());
+        writer.u32(self.batch);
+        writer.bool(self.auto_ack);
+        writer.u64(self.wait_ms);
+        self.bytes_max.iter().for_each(|bytes| writer.u32(bytes.get()));
     }
 }
 

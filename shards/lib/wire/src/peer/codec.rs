@@ -78,9 +78,12 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a string of at most `bytes_max` bytes.
+    pub(super) fn str(&mut self, bytes_max: usize) -> Result<&'a str, FieldError> {
+        std::str::from_utf8(self.bytes(bytes_max)?).map_err(|_| FieldError::Text)
+    }
+
     pub(super) fn text(&mut self, bytes_max: usize) -> Result<String, FieldError> {
-        let bytes = self.bytes(bytes_max)?;
-        std::str::from_utf8(bytes).map(str::to_owned).map_err(|_| FieldError::Text)
+        self.str(bytes_max).map(str::to_owned)
     }
 
     pub(super) fn optional<T>(
@@ -120,6 +123,11 @@ pub(super) struct Writer {
 }
 
 impl Writer {
+    /// One that appends to these bytes.
+    pub(super) fn behind(out: Vec<u8>) -> Self {
+        Self { out, fault: None }
+    }
+
     pub(super) fn finish(self) -> Result<Vec<u8>, FieldError> {
         self.fault.map_or(Ok(self.out), Err)
     }

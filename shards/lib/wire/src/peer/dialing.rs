@@ -24,6 +24,7 @@ pub struct Dialing<T> {
     credit: u32,
     /// Whether the peer has sent a credit. Until then, the connection is not up for requests that need one.
     has_received_credit: bool,
+    has_shortcuts: bool,
     is_by_previous: bool,
 }
 
@@ -101,6 +102,7 @@ impl<T> Dialing<T> {
             requests: BTreeMap::new(),
             credit: 0,
             has_received_credit: false,
+            has_shortcuts: false,
             is_by_previous: false,
         }
     }
@@ -157,6 +159,10 @@ impl<T> Dialing<T> {
             Some(Frame::Credit { requests }) => {
                 self.credit = self.credit.saturating_add(requests);
                 self.has_received_credit = true;
+                None
+            }
+            Some(Frame::Shortcuts) => {
+                self.has_shortcuts = true;
                 None
             }
             // Frames that only this end sends, or those of a later version.
@@ -280,6 +286,12 @@ impl<T> Dialing<T> {
     #[must_use]
     pub fn credit(&self) -> u32 {
         self.credit
+    }
+
+    /// Whether the listener has sent [`Frame::Shortcuts`].
+    #[must_use]
+    pub fn has_shortcuts(&self) -> bool {
+        self.has_shortcuts
     }
 
     /// The number of outstanding requests.

@@ -10,6 +10,7 @@
 //! | 69 | CREDIT | listener | u32 requests |
 //! | 70 | PART | both | a part of the payload of the next frame that is not a PART |
 //! | 71 | END_WAIT | dialer | u32 id |
+//! | 72 | SHORTCUTS | listener | none |
 //!
 //! For rolling upgrades, frames of an unknown type are skipped, requests of an unknown kind are refused, and unknown
 //! flags are ignored. Bytes after the last known field are ignored too, so later versions can append fields. The
@@ -29,6 +30,7 @@ const SETTLED: u8 = 67;
 const REQUEUE: u8 = 68;
 const CREDIT: u8 = 69;
 const END_WAIT: u8 = 71;
+const SHORTCUTS: u8 = 72;
 /// [`Link`](super::link::Link) joins the parts, so they are not parsed here.
 pub(super) const PART: u8 = 70;
 
@@ -96,6 +98,8 @@ pub enum Frame {
         /// How many more.
         requests: u32,
     },
+    /// The listener serves [`Ask::Batch`] and [`Ask::Look`]. It says so before its first credit.
+    Shortcuts,
 }
 
 impl Frame {
@@ -127,6 +131,7 @@ impl Frame {
             SETTLED => Self::Settled { id: reader.u32()? },
             REQUEUE => Self::Requeue { id: reader.u32()? },
             CREDIT => Self::Credit { requests: reader.u32()? },
+            SHORTCUTS => Self::Shortcuts,
             _ => return Ok(None),
         }))
     }
@@ -146,6 +151,7 @@ impl Frame {
             Self::Settled { id } => number(SETTLED, *id),
             Self::Requeue { id } => number(REQUEUE, *id),
             Self::Credit { requests } => number(CREDIT, *requests),
+            Self::Shortcuts => Ok((SHORTCUTS, Vec::new())),
         }
     }
 }

@@ -212,7 +212,7 @@ impl Link {
         self.queue.push_back(QueuedMessage { tag, payload, start: 0 });
     }
 
-    /// Queues a frame whose payload is a number.
+    /// Queues a frame whose payload is at most a number.
     pub(super) fn put_number(&mut self, frame: &Frame) {
         self.put(frame.render().expect("a number is never too long"));
     }

@@ -29,6 +29,7 @@
 mod accepted;
 mod answer;
 mod ask;
+mod batch;
 mod codec;
 mod declaration;
 mod dialing;
@@ -42,6 +43,7 @@ mod share;
 pub use accepted::{Accepted, AcceptedEvent, AnswerError, PendingWork};
 pub use answer::{Answer, CODE_BYTES_MAX, REFUSAL_BYTES_MAX, Refusal, UNSUPPORTED};
 pub use ask::{Ack, Ask, MESSAGE_ID_BYTES_MAX, Pop, Push, ReportAsk, Request, RequestReply};
+pub use batch::{BATCH_PUSHES_MAX, Batch, BatchedPush};
 pub use codec::FieldError;
 pub use declaration::{Declaration, DeclarationState, OPTIONS_BYTES_MAX};
 pub use dialing::{Dialing, DialingEvent, SendError, SendFailure};

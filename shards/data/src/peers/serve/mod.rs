@@ -5,6 +5,9 @@
 //! deferred first ([`deferrals`](super::deferrals)). The pieces of such partitions arrive over the link too, and are put together
 //! here. Operations on a whole queue are in [`administer`].
 
+mod answers;
+mod batch;
+
 use std::{
     cell::{Cell, RefCell},
     collections::HashMap,
@@ -19,19 +22,19 @@ use std::{
 use futures_util::{FutureExt, future::select};
 use queen_cluster::{Arrived, Pieces};
 use queen_coop as coop;
-use queen_fabric::{ShardId, port::Reply as ShardReply};
+use queen_fabric::ShardId;
 use queen_ids::{PartitionKey, TenantId};
 use queen_listener::net::stream::Stream;
 use queen_model::id::hash_of_id;
 use queen_runtime::{self as rt, Notify, Task, timeout};
 use queen_wire::{
-    http::Request as HttpRequest,
     mesh::Secret,
-    peer::{Accepted, AcceptedEvent, Answer, Ask, Chunk, LABEL, Limits, PeerError, Read, Request},
+    peer::{Accepted, AcceptedEvent, Answer, Ask, Chunk, Limits, PeerError, Read, Request},
 };
 
+use self::answers::{answer_of, refusal};
 use super::{
-    DEFAULT_PARTITION, Owner, PATH, Reporter, administer, convert,
+    DEFAULT_PARTITION, Owner, Reporter, administer, convert,
     deferrals::Barrier,
     detours::{self, Alarms},
     homes::serve::ForwardedRequests,
@@ -44,13 +47,12 @@ use crate::{
     peers::Peers,
     shard::{
         claim::DeliveryClaim,
-        error::{ApiError, Code},
+        error::ApiError,
         node::Cluster,
         owners::OwnerReply,
         pending::ParkedPermit,
-        protocol::{self, AdoptAsk, DataProtocol, Tell},
+        protocol::{self, AdoptAsk},
         refusal_log,
-        reply::PopResult,
     },
 };
 
@@ -169,22 +171,6 @@ impl Peers {
             drop(self.lanes.ask_parked(shard, protocol::Ask::Inquire(Box::new(nothing))).await);
         }
     }
-
-    /// Whether a request is the upgrade to a peer link. Always false on a node without a cluster.
-    pub(crate) fn is_peer_link(&self, request: &HttpRequest<'_>) -> bool {
-        self.node.cluster.is_some()
-            && request.path == PATH
-            && request.upgrade.is_some_and(|upgrade| upgrade.eq_ignore_ascii_case(LABEL.as_bytes()))
-    }
-}
-
-/// The answer if a shard has refused a request.
-fn refusal(error: &ApiError) -> Answer {
-    match error.code {
-        // This does not name the new owner. The other node finds it by itself.
-        Code::OwnerMoved => Answer::Moved { owner: String::new() },
-        _ => Answer::Refused(convert::peer_refusal(error)),
-    }
 }
 
 impl AcceptedLink {
@@ -230,6 +216,7 @@ impl AcceptedLink {
                 Read::Frame { consumed, event } => {
                     start += consumed;
                     coop::spend(FRAME_UNITS);
+                    self.peers.metrics.counters_mut().link_frames += 1;
                     self.forwarded.note_frame();
                     match event {
                         None => {}
@@ -267,14 +254,14 @@ impl AcceptedLink {
     fn serve(self: &Rc<Self>, id: u32, request: Request) {
         let is_workers = matches!(&request.ask, Ask::Pop(pop) if detours::may_be_workers(pop));
         match self.dispatch(request) {
-            Ok(Dispatch::Deferred(barrier, request)) => {
-                self.spawn(id, is_workers, async move |link| link.serve_deferred(id, *barrier, *request).await)
+            Ok(waiting @ (Dispatch::Deferred(..) | Dispatch::Shard(..))) => {
+                self.spawn(id, is_workers, async move |link| match link.outcome_of(Ok(waiting)).await {
+                    (answer, None) => link.answer(id, answer),
+                    (Answer::Popped { messages, .. }, Some(claimed)) => link.deliver(id, messages, claimed),
+                    (other, Some(_)) => unreachable!("{other:?} has no claim"),
+                });
             }
-            Ok(Dispatch::Shard(asked, permit)) => self.spawn(id, is_workers, async move |link| {
-                let reply = asked.await;
-                drop(permit);
-                link.finish(id, reply);
-            }),
+            Ok(Dispatch::Batch(request)) => self.serve_batch(id, *request),
             Ok(Dispatch::Task(answer)) => self.spawn(id, false, async move |link| link.answer(id, answer.await)),
             Ok(Dispatch::Answer(answer)) => self.answer(id, answer),
             Ok(Dispatch::Durable(bytes)) => {
@@ -316,28 +303,24 @@ impl AcceptedLink {
         }
     }
 
-    /// Serves a deferred request once this node may serve its partition.
-    async fn serve_deferred(&self, id: u32, mut barrier: Barrier, mut request: Request) {
+    /// Awaits the answer to a request, and the claim on its messages. A deferred one is served once this node may.
+    async fn outcome_of(&self, mut dispatched: Result<Dispatch, ApiError>) -> (Answer, Option<DeliveryClaim>) {
         loop {
-            if let Err(error) = poll_fn(|cx| barrier.poll(cx)).await {
-                return self.refuse(id, &error);
-            }
-            if let Some(wait_ms) = request.ask.wait_ms() {
-                request.ask.shorten_wait(wait_ms.saturating_sub(barrier.held_for_ms()));
-            }
-            match self.dispatch(request) {
-                Ok(Dispatch::Deferred(again, deferred)) => (barrier, request) = (*again, *deferred),
-                Ok(Dispatch::Shard(asked, permit)) => {
-                    drop(barrier);
-                    let reply = asked.await;
-                    drop(permit);
-                    return self.finish(id, reply);
+            dispatched = match dispatched {
+                Ok(Dispatch::Deferred(mut barrier, mut request)) => {
+                    poll_fn(|cx| barrier.poll(cx)).await.and_then(|()| {
+                        if let Some(wait_ms) = request.ask.wait_ms() {
+                            request.ask.shorten_wait(wait_ms.saturating_sub(barrier.held_for_ms()));
+                        }
+                        self.dispatch(*request)
+                    })
                 }
-                Ok(Dispatch::Task(answer)) => return self.answer(id, answer.await),
-                Ok(Dispatch::Answer(answer)) => return self.answer(id, answer),
-                Ok(Dispatch::Durable(_)) => unreachable!("only ephemeral requests are deferred"),
-                Err(error) => return self.refuse(id, &error),
-            }
+                Ok(Dispatch::Shard(asked, _permit)) => return answer_of(asked.await),
+                Ok(Dispatch::Task(answer)) => return (answer.await, None),
+                Ok(Dispatch::Answer(answer)) => return (answer, None),
+                Ok(Dispatch::Durable(_) | Dispatch::Batch(_)) => unreachable!("neither is deferred"),
+                Err(error) => return (Answer::Refused(convert::peer_refusal(&error)), None),
+            };
         }
     }
 
@@ -378,6 +361,9 @@ impl AcceptedLink {
         if !matches!(request.ask, Ask::Chunk(_)) {
             peers.check_ephemeral(tenant, false)?;
         }
+        if let Ask::Batch(_) = request.ask {
+            return Ok(Dispatch::Batch(Box::new(request)));
+        }
         if let Ask::Inquire { queue, partition } = request.ask {
             let ask = protocol::Ask::Inquire(Box::new(PartitionKey { tenant, queue, partition }));
             return Ok(Dispatch::Shard(peers.ask_owner(ask)?, None));
@@ -410,12 +396,19 @@ impl AcceptedLink {
             }
             Owner::Remote(_) | Owner::Pending | Owner::Local => {}
         }
-        if peers.node.is_stopping() && matches!(&request.ask, Ask::Pop(pop) if pop.wait_ms > 0) {
+        if peers.node.is_stopping() && matches!(&request.ask, Ask::Pop(pop) | Ask::Look(pop) if pop.wait_ms > 0) {
             // No pop waits on a stopping node. The node that sent this one may not know yet that this node is leaving.
             return Ok(Dispatch::Answer(Answer::Moved { owner: String::new() }));
         }
         if let Ask::Chunk(chunk) = request.ask {
             return self.take_piece(tenant, chunk);
+        }
+        if let Ask::Look(pop) = request.ask {
+            let looked = peers.look_at_shards(&convert::local_pop(tenant, pop));
+            return Ok(Dispatch::Task(Box::pin(looked.map(|(_, looked)| match looked {
+                protocol::Answer::Looked { .. } => Answer::Coming,
+                _ => Answer::Empty,
+            }))));
         }
         let ask = convert::local_ask(tenant, request.ask).ok_or_else(ApiError::unsupported)?;
         let permit = waits.then(|| peers.park_permit(tenant)).transpose()?;
@@ -437,56 +430,6 @@ impl AcceptedLink {
                 }))
             }
         })
-    }
-
-    /// Answers a request with the reply of the shard that served it.
-    fn finish(&self, id: u32, reply: ShardReply<DataProtocol>) {
-        let ShardReply { answer, follow } = reply;
-        let answer = match answer {
-            protocol::Answer::Pushed(messages) => Answer::Pushed(messages),
-            protocol::Answer::Popped(popped) => match *popped {
-                PopResult { messages: None, claim } => {
-                    if let Some(claim) = claim {
-                        follow.tell(Tell::Requeue(claim));
-                    }
-                    Answer::Refused(convert::peer_refusal(&ApiError::unsent()))
-                }
-                PopResult { messages: Some(mut messages), claim: None } => {
-                    Answer::Popped { messages: messages.take_json(), has_claim: false }
-                }
-                PopResult { messages: Some(mut messages), claim: Some(claim) } => {
-                    return self.deliver(id, messages.take_json(), DeliveryClaim::OtherShard(claim, follow));
-                }
-            },
-            protocol::Answer::Replied(payload) => Answer::Replied(payload),
-            protocol::Answer::Acked(results) => Answer::Acked(convert::peer_results(results)),
-            protocol::Answer::Refused(error) => refusal(&error),
-            protocol::Answer::Moved(_) => refusal(&ApiError::owner_moved()),
-            protocol::Answer::Coming => Answer::Coming,
-            protocol::Answer::Empty => Answer::Empty,
-            protocol::Answer::Adopted => Answer::Adopted,
-            protocol::Answer::Dropped { existed, messages } => Answer::Dropped { existed, messages },
-            protocol::Answer::Declared { applied } => Answer::Declared { applied },
-            protocol::Answer::Depth(share) => Answer::Depth(*share),
-            protocol::Answer::Elsewhere
-            | protocol::Answer::Looked { .. }
-            | protocol::Answer::Configured(_)
-            | protocol::Answer::Deleted(_)
-            | protocol::Answer::Piece(_)
-            | protocol::Answer::Observed(_)
-            | protocol::Answer::Reported(_)
-            | protocol::Answer::Meters(_)
-            | protocol::Answer::Rates(_)
-            | protocol::Answer::Slowest(_)
-            | protocol::Answer::SlowCalls(_)
-            | protocol::Answer::Waited(_)
-            | protocol::Answer::Edited(_)
-            | protocol::Answer::KafkaGroup(_)
-            | protocol::Answer::Taken => {
-                unreachable!("other nodes do not ask for this")
-            }
-        };
-        self.answer(id, answer);
     }
 
     /// Answers with messages whose claim waits for the other node's confirmation.
@@ -528,6 +471,8 @@ pub(super) enum Dispatch {
     Shard(OwnerReply, Option<ParkedPermit>),
     /// A future that produces the answer. It runs as a task of this shard.
     Task(Pin<Box<dyn Future<Output = Answer>>>),
+    /// Each of its pushes is served by itself.
+    Batch(Box<Request>),
     /// The store role serves it.
     Durable(Vec<u8>),
     /// It is answered already.
