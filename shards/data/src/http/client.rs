@@ -2,7 +2,7 @@
 //! with users its address, its certificate, and the rights on which its pending response relies.
 
 use std::{
-    cell::{OnceCell, RefCell},
+    cell::{Cell, OnceCell, RefCell},
     net::{IpAddr, SocketAddr},
     rc::Rc,
     sync::Arc,
@@ -14,7 +14,7 @@ use queen_ids::TenantId;
 use queen_listener::{kafka::unix_ms, net::stream::Stream};
 use queen_model::leases::{Holder, truncated_name};
 
-use super::{guard::Guard, routes::Route};
+use super::{call::Feed, guard::Guard, routes::Route};
 use crate::shard::{
     Shard,
     calls::OpenCalls,
@@ -27,6 +27,7 @@ pub(crate) struct Client {
     /// Without users it stays empty.
     known: OnceCell<Box<Known>>,
     pub(super) calls: KeptCalls,
+    pub(super) feed: KeptFeed,
     pub(super) holder: KeptHolder,
 }
 
@@ -59,11 +60,26 @@ impl CalledQueue {
 #[derive(Default)]
 pub(crate) struct KeptCalls(RefCell<Option<Box<CallsOfCaller>>>);
 
-/// Open calls, and who has made them. Behind a proxy, a connection has many callers.
-pub(crate) struct CallsOfCaller {
-    pub(super) open: OpenCalls,
+/// Who has sent a request. Behind a proxy, a connection has many callers.
+struct Sender {
     tenant: TenantId,
     identity: Option<Rc<Identity>>,
+}
+
+impl Sender {
+    fn is(&self, tenant: TenantId, identity: Option<&Rc<Identity>>) -> bool {
+        self.tenant == tenant
+            && match (identity, &self.identity) {
+                (Some(new), Some(old)) => new.renews(old),
+                (new, old) => new.is_none() && old.is_none(),
+            }
+    }
+}
+
+/// Open calls, and who has made them.
+pub(crate) struct CallsOfCaller {
+    pub(super) open: OpenCalls,
+    sender: Sender,
 }
 
 impl KeptCalls {
@@ -74,13 +90,11 @@ impl KeptCalls {
         identity: Option<&Rc<Identity>>,
         shard: &Shard,
     ) -> Box<CallsOfCaller> {
-        let is_own = |calls: &CallsOfCaller| match (identity, &calls.identity) {
-            (Some(new), Some(old)) => new.renews(old),
-            (new, old) => new.is_none() && old.is_none(),
-        };
-        let own = self.take().filter(|calls| calls.tenant == tenant && is_own(calls));
-        own.unwrap_or_else(|| {
-            Box::new(CallsOfCaller { open: OpenCalls::new(shard), tenant, identity: identity.cloned() })
+        self.take().filter(|calls| calls.sender.is(tenant, identity)).unwrap_or_else(|| {
+            Box::new(CallsOfCaller {
+                open: OpenCalls::new(shard),
+                sender: Sender { tenant, identity: identity.cloned() },
+            })
         })
     }
 
@@ -94,6 +108,40 @@ impl KeptCalls {
 
     pub(super) fn is_empty(&self) -> bool {
         self.0.borrow().as_ref().is_none_or(|calls| calls.open.is_empty())
+    }
+}
+
+/// A connection's [`Feed`] between one response and the next request. Nobody polls it meanwhile.
+#[derive(Default)]
+pub(crate) struct KeptFeed(Cell<Option<Box<FeedOfWorker>>>);
+
+pub(crate) struct FeedOfWorker {
+    pub(super) feed: Feed,
+    sender: Sender,
+}
+
+impl KeptFeed {
+    /// Takes the feed of this worker, or makes one.
+    pub(super) fn take_for(&self, tenant: TenantId, identity: Option<&Rc<Identity>>) -> Box<FeedOfWorker> {
+        self.0.take().filter(|kept| kept.sender.is(tenant, identity)).unwrap_or_else(|| {
+            Box::new(FeedOfWorker { feed: Feed::default(), sender: Sender { tenant, identity: identity.cloned() } })
+        })
+    }
+
+    pub(super) fn take(&self) -> Option<Box<FeedOfWorker>> {
+        self.0.take()
+    }
+
+    #[inline]
+    pub(super) fn pause(&self) {
+        if let Some(mut kept) = self.take() {
+            kept.feed.pause();
+            self.set(Some(kept));
+        }
+    }
+
+    pub(super) fn set(&self, feed: Option<Box<FeedOfWorker>>) {
+        self.0.set(feed);
     }
 }
 

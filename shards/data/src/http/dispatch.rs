@@ -155,6 +155,7 @@ impl Edge {
                 header_lines: &header_lines,
                 client: &|| stream.tcp().peer_addr().ok(),
                 calls: &client.calls,
+                feed: &client.feed,
                 called: client.called_queue(),
                 holder: &client.holder,
             };

@@ -72,7 +72,7 @@ impl Edge {
         self.node.has_last_calls()
             && match request.path.strip_prefix("/api/v1/ephemeral/") {
                 Some("push") => parse_push(body, depth_max, spans).is_ok_and(|push| is_inbox(&push.queue)),
-                Some("exchange") => parse_exchange(body, depth_max, spans).is_ok_and(|exchange| {
+                Some("exchange" | "serve") => parse_exchange(body, depth_max, spans).is_ok_and(|exchange| {
                     exchange.pushes.is_some_and(|all| !all.is_empty() && all.iter().all(|it| is_inbox(&it.push.queue)))
                 }),
                 _ => false,

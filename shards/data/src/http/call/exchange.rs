@@ -136,8 +136,13 @@ pub(crate) struct ExchangeResult {
 }
 
 impl ExchangeResult {
+    /// Whether it says more than that all pushes were accepted.
+    pub(super) fn has_news(&self) -> bool {
+        self.acks.is_some() || self.pushes.iter().flatten().any(|push| !matches!(push, Outcome::Pushed(_)))
+    }
+
     /// About the [work](queen_coop) of rendering it.
-    pub(super) fn units(&self) -> usize {
+    pub(crate) fn units(&self) -> usize {
         self.acks.iter().chain(self.pushes.iter().flatten()).chain(&self.pop).map(Outcome::units).sum()
     }
 
@@ -199,7 +204,7 @@ impl ExchangeBody<'_> {
     }
 }
 
-fn append_error(value: Value<'_>, error: &ApiError) {
+pub(super) fn append_error(value: Value<'_>, error: &ApiError) {
     value.object(|out| append_error_members(out, error));
 }
 

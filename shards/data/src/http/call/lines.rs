@@ -1,16 +1,23 @@
-//! Writes the response to a batch of requests, piece by piece: a line of JSON for each call.
+//! Writes a streamed response piece by piece: a line of JSON for each call of `requests`, or for each delivery of `serve`.
 
 use queen_coop as coop;
 use queen_wire::{
-    json::write::{append_u64, next_member},
+    json::{
+        count_elements,
+        write::{Value, append_u64, member, next_member},
+    },
     response::{self, ContentType},
 };
 
 use super::{
-    exchange::append_error_members,
+    exchange::{append_error, append_error_members},
+    feed::FeedItem,
     out::{Frame, ResponseBuffer, head},
 };
-use crate::{http::Edge, shard::calls::CallResult};
+use crate::{
+    http::Edge,
+    shard::{calls::CallResult, pending::Outcome},
+};
 
 /// A response that is being written.
 pub(crate) struct ReplyLines {
@@ -30,12 +37,20 @@ impl ReplyLines {
         self.is_pipelined && !self.has_told_of_stop && edge.node.is_stopping()
     }
 
+    pub(crate) fn is_pipelined(&self) -> bool {
+        self.is_pipelined
+    }
+
+    pub(crate) fn has_begun(&self) -> bool {
+        self.has_begun
+    }
+
     /// Whether the connection stays open after it.
     pub(crate) fn keeps_alive(&self) -> bool {
         self.frame.keep_alive
     }
 
-    /// Writes a piece. `open` is the number of calls that pass to the next response. A response of one piece has a length.
+    /// Writes a piece with the results of calls.
     pub(crate) fn write(
         &mut self,
         edge: &Edge,
@@ -43,6 +58,52 @@ impl ReplyLines {
         open: Option<usize>,
         is_last: bool,
         out: &mut ResponseBuffer,
+    ) {
+        results.iter().filter_map(|result| result.reply.as_ref().err()).for_each(|error| out.count_refusal(error.code));
+        self.write_piece(edge, open, is_last, out, |body| {
+            results.into_iter().for_each(|result| append_line(body, result))
+        });
+    }
+
+    /// Writes a piece with one item of a feed, and keeps the claim on its messages. Returns their number.
+    pub(crate) fn write_item(&mut self, edge: &Edge, item: FeedItem, out: &mut ResponseBuffer) -> usize {
+        let mut count = 0;
+        match item {
+            FeedItem::Writes(mut result) => {
+                let results = result.body("");
+                self.write_piece(edge, None, false, out, |body| append_as_line(body, |body| results.render(body)));
+            }
+            FeedItem::Popped(Outcome::Popped(mut messages, claimed)) => {
+                let json = messages.take_json();
+                self.write_piece(edge, None, false, out, |body| {
+                    append_as_line(body, |body| {
+                        body.extend_from_slice(b"{\"messages\":");
+                        let start = body.len();
+                        Value::new(body).list(&json);
+                        count = count_elements(&body[start..]).unwrap_or(usize::MAX);
+                        body.push(b'}');
+                    });
+                });
+                out.add_claimed_delivery(claimed);
+            }
+            FeedItem::Popped(refused) => {
+                let Outcome::Refused(error) = refused else { unreachable!("a pop ends with messages or an error") };
+                let line =
+                    |body: &mut _| Value::new(body).object(|body| append_error(member(body, "popError"), &error));
+                self.write_piece(edge, None, false, out, |body| append_as_line(body, line));
+            }
+        }
+        count
+    }
+
+    /// Writes a piece. `open` is the number of calls or messages that pass to the next response. A response of one piece has a length.
+    pub(crate) fn write_piece(
+        &mut self,
+        edge: &Edge,
+        open: Option<usize>,
+        is_last: bool,
+        out: &mut ResponseBuffer,
+        append_lines: impl FnOnce(&mut Vec<u8>) + Send,
     ) {
         let (mark, is_first) = (out.mark(), !std::mem::replace(&mut self.has_begun, true));
         if is_first && open.is_none() {
@@ -52,13 +113,12 @@ impl ReplyLines {
         }
         let tells_of_stop = self.has_to_tell_of_stop(edge);
         self.has_told_of_stop |= tells_of_stop;
-        results.iter().filter_map(|result| result.reply.as_ref().err()).for_each(|error| out.count_refusal(error.code));
         let head = head(&self.frame, 200, ContentType::JsonLines);
         out.assemble(|body, bytes| {
             if tells_of_stop {
                 body.extend_from_slice(b"{\"stopping\":true}\n");
             }
-            results.into_iter().for_each(|result| append_line(body, result));
+            append_lines(body);
             if let Some(open) = open {
                 body.extend_from_slice(b"{\"open\":");
                 append_u64(body, open as u64);
@@ -74,6 +134,13 @@ impl ReplyLines {
         });
         out.charge_anyway(mark, edge);
     }
+}
+
+fn append_as_line(out: &mut Vec<u8>, append: impl FnOnce(&mut Vec<u8>)) {
+    let start = out.len();
+    append(out);
+    join_lines(&mut out[start..]);
+    out.push(b'\n');
 }
 
 fn append_line(out: &mut Vec<u8>, mut result: CallResult) {

@@ -2,6 +2,7 @@
 //! [`ResponseBuffer`] or returns a [`PendingResponse`], which the connection waits for.
 
 mod exchange;
+mod feed;
 mod head_notes;
 mod lines;
 pub(super) mod out;
@@ -17,6 +18,7 @@ use queen_wire::{body::Context, http::Request, target::Query};
 
 pub(crate) use self::{
     exchange::{Exchange, Part},
+    feed::{Feed, FeedItem},
     head_notes::HeadNotes,
     lines::ReplyLines,
     out::{Buffers, Extra, Frame, Mark, ResponseBuffer, empty},
@@ -24,7 +26,7 @@ pub(crate) use self::{
 };
 use crate::{
     http::{
-        client::{CalledQueue, KeptCalls, KeptHolder},
+        client::{CalledQueue, KeptCalls, KeptFeed, KeptHolder},
         guard::Guard,
         ignored::{ignored_members, ignored_value},
         reply::{Reply, ReplySender, StopSignal, reply_channel},
@@ -92,6 +94,8 @@ pub(crate) struct Call<'r> {
     pub(crate) client: &'r dyn Fn() -> Option<SocketAddr>,
     /// The open calls of its connection.
     pub(crate) calls: &'r KeptCalls,
+    /// The pop that the connection's last response has passed on.
+    pub(super) feed: &'r KeptFeed,
     /// Where a call notes its queue, for a new check when the rules change. `None` without users.
     pub(crate) called: Option<&'r CalledQueue>,
     pub(crate) holder: &'r KeptHolder,

@@ -267,6 +267,12 @@ impl ResponseBuffer {
         unsent.charges.append(&mut self.charges);
     }
 
+    /// Puts bytes before all responses.
+    pub(crate) fn prepend(&mut self, bytes: &[u8]) {
+        self.bytes.splice(..0, bytes.iter().copied());
+        self.deliveries.iter_mut().for_each(|delivery| delivery.end += bytes.len());
+    }
+
     pub(crate) fn append_raw(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
@@ -403,7 +409,7 @@ impl ResponseBuffer {
     }
 
     /// Keeps the claim on the ephemeral messages in the last response until it is written.
-    fn add_claimed_delivery(&mut self, claimed: Option<DeliveryClaim>) {
+    pub(super) fn add_claimed_delivery(&mut self, claimed: Option<DeliveryClaim>) {
         if let Some(claimed) = claimed {
             self.deliveries.push(PendingDelivery { end: self.bytes.len(), messages: Origin::Claimed(claimed) });
         }

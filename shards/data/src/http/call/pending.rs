@@ -98,7 +98,7 @@ impl PendingResponse {
             // The payload is in its queue by now, and counts there.
             Work::Operation(operation) if matches!(operation.uncharged(), Operation::Waiting(_)) => return 0,
             Work::Calls { .. } => return 0,
-            Work::Operation(_) => 0,
+            Work::Operation(_) | Work::Feed => 0,
             Work::Task(_, items) => *items,
             Work::Stored(stored) => stored.items() + stored.growth_bytes() / ITEM_BYTES,
             Work::Exchange(exchange) => exchange.items(),
@@ -124,7 +124,7 @@ impl PendingResponse {
                         receiver.ask_to_stop();
                         self.waits = WaitKind::Ended;
                     }
-                    Work::Operation(_) | Work::Exchange(_) | Work::Calls { .. } => {}
+                    Work::Operation(_) | Work::Exchange(_) | Work::Calls { .. } | Work::Feed => {}
                 }
                 return;
             }
@@ -148,6 +148,8 @@ pub(crate) enum Work {
     Exchange(Box<Exchange>),
     /// The connection's open calls. If their batch is pipelined, the next request ends the response.
     Calls { is_pipelined: bool },
+    /// The connection's [`Feed`](super::Feed).
+    Feed,
 }
 
 /// A request that the store role has not answered yet. Dropping it cancels the request.
@@ -190,7 +192,7 @@ impl Work {
     pub(crate) fn is_elsewhere(&self) -> bool {
         match self {
             Self::Operation(operation) => operation.is_elsewhere(),
-            Self::Exchange(_) => true,
+            Self::Exchange(_) | Self::Feed => true,
             Self::Stored(_) | Self::Task(..) | Self::Calls { .. } => false,
         }
     }
@@ -201,7 +203,7 @@ impl Work {
             Self::Stored(stored) => stored.poll(cx).map(Completion::Stored),
             Self::Task(receiver, _) => receiver.poll(cx).map(Completion::Reply),
             Self::Exchange(exchange) => exchange.poll(cx).map(|result| Completion::Exchange(Box::new(result))),
-            Self::Calls { .. } => unreachable!("the connection streams their results"),
+            Self::Calls { .. } | Self::Feed => unreachable!("the connection streams their results"),
         }
     }
 }

@@ -47,6 +47,10 @@ impl Affinity {
         }
     }
 
+    pub(super) fn has_move(&self) -> bool {
+        self.destination.is_some()
+    }
+
     /// The shard to move to, and the connection's origin.
     pub(super) fn take_move(&mut self) -> Option<(ShardId, ShardId)> {
         Some((self.destination.take()?, self.origin?))

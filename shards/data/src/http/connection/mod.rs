@@ -9,6 +9,7 @@ mod affinity;
 mod calls;
 mod end;
 mod excerpt;
+mod feed;
 mod head;
 mod input;
 mod key_wait;
@@ -49,7 +50,7 @@ use self::{
 use crate::{
     http::{
         Edge,
-        call::{Frame, HandlerOutcome, HeadNotes, PendingResponse, ResponseBuffer, out::Unsent},
+        call::{Frame, HandlerOutcome, HeadNotes, PendingResponse, ResponseBuffer, Work, out::Unsent},
         client::Client,
         links::AdmittedLink,
         observe::is_probe,
@@ -172,6 +173,8 @@ struct Connection {
     /// The memory of what was made from the request whose response is pending.
     copies: Reservation,
     unsent: Unsent,
+    /// The ends of responses to `serve`, which go out with the next write.
+    held_back: Vec<u8>,
     next: Next,
     timer: Timer,
     timing: Timing,
@@ -194,6 +197,7 @@ impl Connection {
             input: Input::new(edge),
             copies: edge.requests.reservation(),
             unsent: Unsent::default(),
+            held_back: Vec::new(),
             next: Next::Read,
             timer: Timer::new(edge),
             timing: Timing::default(),
@@ -207,6 +211,11 @@ impl Connection {
     /// Reads, serves and writes. Ready once all responses are written and something else is next.
     fn poll_serve(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Abort>> {
         loop {
+            match &self.next {
+                Next::Serve | Next::ServeLarge => {}
+                Next::AwaitResponse(pending) if matches!(pending.work, Work::Feed) => {}
+                _ => self.pause_feed(cx)?,
+            }
             ready!(self.poll_flush(cx))?;
             match self.next {
                 Next::Read if self.input.has_ended => self.next = Next::Close,

@@ -25,6 +25,8 @@ impl Connection {
         self.timer.disarm();
         if let Work::Calls { is_pipelined } = pending.work {
             Box::pin(self.stream_replies(&pending, is_pipelined)).await?;
+        } else if let Work::Feed = pending.work {
+            Box::pin(self.stream_feed(&pending)).await?;
         } else if let Some(large) = poll_fn(|cx| self.poll_response(cx, &mut pending)).await? {
             let completed = Instant::now();
             Box::pin(self.in_slices(|this, out| this.respond(&pending, *large, completed, out))).await?;

@@ -15,6 +15,10 @@ impl Connection {
         if out.is_empty() {
             return Ok(());
         }
+        if !self.held_back.is_empty() {
+            out.prepend(&self.held_back);
+            self.held_back.clear();
+        }
         if !self.unsent.bytes.is_empty() {
             return self.keep_unsent(out);
         }

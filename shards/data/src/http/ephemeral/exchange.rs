@@ -30,15 +30,21 @@ impl Edge {
         Ok(handled?)
     }
 
-    fn start_exchange(self: &Rc<Self>, call: &Call<'_>, body: ExchangeBody<'_>, spans: &[Span]) -> HandlerOutcome {
+    /// Starts the acks and the pushes. Also returns whether a pop has to wait for them.
+    pub(super) fn start_writes(
+        self: &Rc<Self>,
+        call: &Call<'_>,
+        body: &mut ExchangeBody<'_>,
+        spans: &[Span],
+    ) -> (Option<Part>, Option<Vec<Part>>, bool) {
         call.guard.checklist.restart(Route::Ack.row().rights);
-        let acks = body.acks.map(|acks| match ack_ask(call, acks).and_then(|ask| self.forward_acks(ask)) {
+        let acks = body.acks.take().map(|acks| match ack_ask(call, acks).and_then(|ask| self.forward_acks(ask)) {
             Ok(AckRoute::Local(ask)) => Part::Done(Outcome::Acked(self.ack_owned(call.now_ms, ask))),
             Ok(AckRoute::Forwarded(operation)) => Part::Waiting(operation),
             Err(error) => part(Err(error)),
         });
         let mut is_reply_under_way = false;
-        let pushes = body.pushes.map(|pushes| {
+        let pushes = body.pushes.take().map(|pushes| {
             let mut publications = Publications::default();
             let push = |push: queen_wire::body::ExchangePush<'_>| {
                 coop::pausable(|| coop::spend(1));
@@ -55,6 +61,11 @@ impl Edge {
             };
             pushes.into_iter().map(push).collect()
         });
+        (acks, pushes, is_reply_under_way)
+    }
+
+    fn start_exchange(self: &Rc<Self>, call: &Call<'_>, mut body: ExchangeBody<'_>, spans: &[Span]) -> HandlerOutcome {
+        let (acks, pushes, is_reply_under_way) = self.start_writes(call, &mut body, spans);
         let (mut route, mut waits, mut queue) = (Route::Exchange, WaitKind::No, Box::default());
         call.guard.checklist.restart(Route::Pop.row().rights);
         let pop = body.pop.map(|query| {
@@ -72,7 +83,11 @@ impl Edge {
             if pop.wait_ms > 0 {
                 (route, waits) = (Route::WaitingExchange, WaitKind::ForMessages);
             }
-            if is_reply_under_way { Part::Deferred(Box::new(pop_ask(&pop))) } else { part(self.pending_pop(call, pop)) }
+            if is_reply_under_way {
+                Part::Deferred(Box::new(pop_ask(&pop)))
+            } else {
+                part(self.pending_pop(call.now_ms, pop))
+            }
         });
         // Each part has answered for itself.
         call.guard.checklist.waive();

@@ -15,6 +15,7 @@ mod reply;
 pub(crate) mod request;
 mod requests;
 pub(crate) mod reset;
+mod serve;
 
 use queen_ephemeral::QUEUE_MODE;
 use queen_fabric::ShardId;

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use queen_auth::Flow;
-use queen_ephemeral::{Pop, Popped};
+use queen_ephemeral::{Millis, Pop, Popped};
 use queen_ids::QueueKey;
 use queen_wire::target::PopQuery;
 
@@ -52,7 +52,7 @@ impl Edge {
                 out.popped(&call.frame, pop.queue, &[], None);
                 return Ok(HandlerOutcome::Done);
             }
-            Some(Popped::Empty) | None => self.pending_pop(call, pop)?,
+            Some(Popped::Empty) | None => self.pending_pop(call.now_ms, pop)?,
             Some(Popped::Parked(_)) => unreachable!("a pop that does not wait is not parked"),
         };
         Ok(call.pending_as(route, operation, waits, pop.queue))
@@ -86,13 +86,13 @@ impl Edge {
 
     /// Starts a pop that is not answered immediately, because it waits for messages or because another shard owns the
     /// queue.
-    pub(super) fn pending_pop(self: &Rc<Self>, call: &Call<'_>, pop: Pop<'_>) -> Result<Operation, ApiError> {
+    pub(crate) fn pending_pop(self: &Rc<Self>, now_ms: Millis, pop: Pop<'_>) -> Result<Operation, ApiError> {
         // In a cluster, a pop that waits may have to follow its partition to another node.
         let stays = self.is_local(&pop) && (self.node.cluster.is_none() || pop.wait_ms == 0);
         if self.may_wait_nearby(&pop) {
             self.wait_nearby(pop_ask(&pop))
         } else if stays {
-            self.pop_or_park(call, pop)
+            self.pop_or_park(now_ms, pop)
         } else {
             self.route_pop(pop_ask(&pop))
         }
@@ -130,10 +130,10 @@ impl Edge {
         }
     }
 
-    fn pop_or_park(self: &Rc<Self>, call: &Call<'_>, pop: Pop<'_>) -> Result<Operation, ApiError> {
-        let permit = self.park_permit(call.tenant)?;
+    fn pop_or_park(self: &Rc<Self>, now_ms: Millis, pop: Pop<'_>) -> Result<Operation, ApiError> {
+        let permit = self.park_permit(pop.tenant)?;
         let waiter = self.outlet.waiters().borrow_mut().add_for_connection();
-        match self.pop_here(call.now_ms, pop, waiter) {
+        match self.pop_here(now_ms, pop, waiter) {
             // The node has begun to stop since the request was read: nothing waits any more.
             Ok(Popped::Empty) => {
                 self.outlet.waiters().borrow_mut().remove(waiter);

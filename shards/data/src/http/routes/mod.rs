@@ -55,12 +55,12 @@ impl Route {
 
     /// Whether its request may wait until a queue has something new.
     pub(crate) fn may_wait_for_messages(self) -> bool {
-        self.row().waiting_name.is_some() && self != Self::Locks
+        self.row().waiting_name.is_some() && self != Self::Locks || self == Self::Serve
     }
 
     /// Whether the time of its requests is mostly a wait that their clients have asked for.
     pub(crate) fn waits_by_wish(self) -> bool {
-        self.row().waiting_name == Some(self.name()) || matches!(self, Self::Request | Self::Requests)
+        self.row().waiting_name == Some(self.name()) || matches!(self, Self::Request | Self::Requests | Self::Serve)
     }
 
     /// Whether it changes nothing.

@@ -119,6 +119,11 @@ routes! {
         waits WaitingExchange "exchange_wait",
         => exchange(call), role ReadWrite, audit No, quota Both, rights [Parts] as "what each of its parts needs",
         answer Json(&ephemeral::EXCHANGED), 200 r#"{"pushes":[{"status":201,"pushed":1}],"queue":"jobs","messages":[]}"#;
+    /// An exchange for a worker that stays on one connection. Its pop goes on until it has had `batch` messages, and each delivery is a
+    /// line of the response. The connection's next request ends the response with `{"open":N}`, and those N messages are added to its own `batch`.
+    Serve "serve" Ephemeral Post ["/api/v1/ephemeral/serve"], body EXCHANGE,
+        => serve(call), role ReadWrite, audit No, quota Both, rights [Parts] as "what each of its parts needs",
+        answer Text(&["application/x-ndjson"]), 200 "";
     /// Declares a queue, or replaces all its options.
     Configure "configure" Ephemeral Post ["/api/v1/ephemeral/configure"], body CONFIGURE, tags [Declares],
         => configure(call), role ReadWrite, audit Line, quota No, rights [AnyOf(&[Queue(AlterConfigs), Queue(Create)])]

@@ -160,7 +160,8 @@ async fn run(peers: Rc<Peers>, line: Rc<Line>, owner: Owner, link: Option<Rc<Lin
     let watched = async {
         let until_idle = async {
             rt::sleep(IDLE).await;
-            while line.has_calls() || !watch.is_idle(line.pops.get() > 0) {
+            // A pop that is ready does not take its calls while its client does not read.
+            while line.spill(&peers).is_some() || !watch.is_idle(line.pops.get() > 0) {
                 rt::sleep(IDLE).await;
             }
             true

@@ -91,6 +91,19 @@ pub fn validate(text: &[u8], depth_max: u32) -> Result<(), JsonError> {
     scanner.end()
 }
 
+/// The number of elements of an array, with whose bracket the text begins.
+///
+/// # Errors
+/// The first error in it.
+pub fn count_elements(array: &[u8]) -> Result<usize, JsonError> {
+    let (mut scanner, mut count) = (Scanner::new(array)?, 0);
+    scanner.elements(|scanner| {
+        count += 1;
+        scanner.value(u32::MAX).map(drop)
+    })?;
+    Ok(count)
+}
+
 #[cfg(test)]
 mod tests {
     use super::{JsonErrorKind, validate};
