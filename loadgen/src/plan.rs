@@ -351,6 +351,6 @@ pub enum Style {
     PushPop,
     /// `request` and `exchange`: two requests.
     Verbs,
-    /// `requests` and `exchange`: many calls share a connection and a batch, as in Queen's own clients.
+    /// `requests` and `serve`: many calls share a connection and a batch, as in Queen's own clients.
     Pipelined,
 }

@@ -158,7 +158,7 @@ pub struct Settings {
     /// Declares ephemeral queues as sharded, which spreads their partitions over the broker's cores
     #[arg(long)]
     pub sharded: bool,
-    /// Requests of a round trip: push-pop, verbs (request and exchange), or pipelined (requests and exchange, with
+    /// Requests of a round trip: push-pop, verbs (request and exchange), or pipelined (requests and serve, with
     /// --depth calls on one connection) [default: push-pop]
     #[arg(long, value_name = "WORD")]
     #[serde(deserialize_with = "as_flag")]

@@ -1,7 +1,7 @@
 //! Many calls on one connection to Queen, by the route `requests`, as its own clients make them.
 //!
 //! The calls of one turn leave as one pipelined batch. Responses are streamed, with a line for each call that ends.
-//! Only callers have this driver. Their workers, and the steps before and after a run, have `driver::queen`.
+//! Only callers have this driver. Their workers have `driver::serve`, and the steps around a run `driver::queen`.
 
 use std::{collections::VecDeque, ops::Range};
 

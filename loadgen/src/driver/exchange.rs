@@ -73,16 +73,21 @@ impl<K> Exchange<K> {
                 });
                 continue;
             }
-            let code = code_of(response.status, response.body, &self.code);
-            self.reasons.push(Reason::new(code, reason_of(response.status, response.body)));
-            match response.status {
-                502..=504 => on(Event::Unavailable { code }),
-                403 => on(Event::Refused { code: right_in(response.body).as_deref().unwrap_or(code) }),
-                _ => on(Event::Refused { code }),
-            }
+            self.reasons.push(on_refusal(response.status, response.body, &self.code, on));
         }
         Ok(taken)
     }
+}
+
+/// Reports a response that is no success, and returns the broker's words.
+pub(super) fn on_refusal(status: u16, body: &[u8], code: &memmem::Finder<'_>, on: &mut dyn FnMut(Event<'_>)) -> Reason {
+    let code = code_of(status, body, code);
+    match status {
+        502..=504 => on(Event::Unavailable { code }),
+        403 => on(Event::Refused { code: right_in(body).as_deref().unwrap_or(code) }),
+        _ => on(Event::Refused { code }),
+    }
+    Reason::new(code, reason_of(status, body))
 }
 
 /// The code for a refusal by a broker with users, which says what is missing.

@@ -19,6 +19,7 @@ mod rembus;
 mod sasl;
 mod scan;
 mod scram;
+mod serve;
 
 use std::{cell::RefCell, rc::Rc};
 
@@ -150,6 +151,11 @@ pub trait Driver {
 
     /// Appends the calls that wait for their batch.
     fn flush_calls(&mut self, _out: &mut Vec<u8>) {}
+
+    /// How many more requests the broker may deliver, if [`Self::exchange`] adds to that and need not wait for answers.
+    fn credit(&self) -> Option<usize> {
+        None
+    }
 
     /// Appends replies, each to the name that came with its request, and a wait for up to `max` more requests. Only for
     /// drivers whose [`round_trip`] takes one step.
@@ -328,6 +334,11 @@ pub fn new(plan: &Plan, broker: usize, client: &Client) -> Box<dyn Driver> {
             if plan.style == Style::Pipelined && matches!(client.subscription, Subscription::Inbox(_)) =>
         {
             Box::new(calls::Calls::new(&headers(), plan.reply_timeout().as_millis(), plan.deadline.is_some()))
+        }
+        DriverKind::Queen
+            if plan.style == Style::Pipelined && matches!(client.subscription, Subscription::Queue { .. }) =>
+        {
+            Box::new(serve::Serve::new(&headers()))
         }
         DriverKind::Queen => Box::new(queen::Queen::new(&headers()).sharded(plan.is_sharded)),
         DriverKind::Durable => Box::new(durable::Durable::new(&headers()).with_options_of(plan)),

@@ -54,12 +54,24 @@ pub(super) struct Queen {
     is_sharded: bool,
 }
 
-struct Finders {
+pub(super) struct Finders {
     payload: memmem::Finder<'static>,
     reply_to: memmem::Finder<'static>,
     pushed: memmem::Finder<'static>,
     reply: memmem::Finder<'static>,
-    code: memmem::Finder<'static>,
+    pub(super) code: memmem::Finder<'static>,
+}
+
+impl Default for Finders {
+    fn default() -> Self {
+        Self {
+            payload: memmem::Finder::new(b"\"payload\":"),
+            reply_to: memmem::Finder::new(b"\"replyTo\":"),
+            pushed: memmem::Finder::new(b"\"pushed\":"),
+            reply: memmem::Finder::new(b"\"reply\":"),
+            code: memmem::Finder::new(b"\"code\":"),
+        }
+    }
 }
 
 impl Queen {
@@ -70,13 +82,7 @@ impl Queen {
             request_head: post_head("/api/v1/ephemeral/request", headers),
             exchange_head: post_head("/api/v1/ephemeral/exchange", headers),
             exchange: Exchange::new(),
-            finders: Finders {
-                payload: memmem::Finder::new(b"\"payload\":"),
-                reply_to: memmem::Finder::new(b"\"replyTo\":"),
-                pushed: memmem::Finder::new(b"\"pushed\":"),
-                reply: memmem::Finder::new(b"\"reply\":"),
-                code: memmem::Finder::new(b"\"code\":"),
-            },
+            finders: Finders::default(),
             body: Vec::new(),
             is_in_cluster: false,
             partition: None,
@@ -224,33 +230,8 @@ impl Driver for Queen {
         wait_ms: u64,
         out: &mut Vec<u8>,
     ) -> AnswerCount {
-        let body = &mut self.body;
-        body.clear();
-        body.push(b'{');
-        if !replies.is_empty() {
-            body.extend_from_slice(b"\"pushes\":[");
-            for (number, (name, payload)) in replies.iter().enumerate() {
-                if number > 0 {
-                    body.push(b',');
-                }
-                for piece in [QUEUE_BEGIN, name, MESSAGES_BEGIN, MESSAGE_BEGIN, payload, b"}]}"] {
-                    body.extend_from_slice(piece);
-                }
-            }
-            body.extend_from_slice(b"],");
-        }
-        body.extend_from_slice(b"\"pop\":{\"queue\":\"");
-        body.extend_from_slice(from.queue.as_bytes());
-        body.extend_from_slice(b"\",\"batch\":");
-        append_number(max as u64, body);
-        if let Some(group) = from.group {
-            body.extend_from_slice(b",\"group\":\"g");
-            append_number(group as u64, body);
-            body.push(b'"');
-        }
-        body.extend_from_slice(b",\"wait\":true,\"timeout\":");
-        append_number(wait_ms.min(WAIT_MAX_MS), body);
-        body.extend_from_slice(b",\"autoAck\":true}}");
+        self.body.clear();
+        append_exchange(replies, from, max, wait_ms, &mut self.body);
         out.extend_from_slice(&self.exchange_head);
         append_number(self.body.len() as u64, out);
         out.extend_from_slice(END_OF_HEAD);
@@ -273,6 +254,38 @@ impl Driver for Queen {
     }
 }
 
+/// Appends the body of an `exchange` or a `serve`. It has no pop if `max` is 0.
+pub(super) fn append_exchange(replies: &Replies, from: Source<'_>, max: usize, wait_ms: u64, body: &mut Vec<u8>) {
+    body.push(b'{');
+    if !replies.is_empty() {
+        body.extend_from_slice(b"\"pushes\":[");
+        for (number, (name, payload)) in replies.iter().enumerate() {
+            if number > 0 {
+                body.push(b',');
+            }
+            for piece in [QUEUE_BEGIN, name, MESSAGES_BEGIN, MESSAGE_BEGIN, payload, b"}]}"] {
+                body.extend_from_slice(piece);
+            }
+        }
+        body.extend_from_slice(if max > 0 { b"]," } else { b"]" });
+    }
+    if max == 0 {
+        return body.push(b'}');
+    }
+    body.extend_from_slice(b"\"pop\":{\"queue\":\"");
+    body.extend_from_slice(from.queue.as_bytes());
+    body.extend_from_slice(b"\",\"batch\":");
+    append_number(max as u64, body);
+    if let Some(group) = from.group {
+        body.extend_from_slice(b",\"group\":\"g");
+        append_number(group as u64, body);
+        body.push(b'"');
+    }
+    body.extend_from_slice(b",\"wait\":true,\"timeout\":");
+    append_number(wait_ms.min(WAIT_MAX_MS), body);
+    body.extend_from_slice(b",\"autoAck\":true}}");
+}
+
 fn on_success(finders: &Finders, kind: RequestKind, body: &[u8], on: &mut dyn FnMut(Event<'_>)) {
     match kind {
         RequestKind::Plain | RequestKind::Probe => on(Event::Answered { pushed: 0 }),
@@ -290,16 +303,21 @@ fn on_success(finders: &Finders, kind: RequestKind, body: &[u8], on: &mut dyn Fn
             on(Event::Answered { pushed: 0 });
         }
         RequestKind::Exchange => {
-            for at in finders.code.find_iter(body) {
-                let code = quoted(&body[at + finders.code.needle().len()..]);
-                if let Some(code) = code.and_then(|code| std::str::from_utf8(code).ok()) {
-                    on(Event::PartRefused { code });
-                }
-            }
-            on_messages(finders, body, on);
+            on_exchanged(finders, body, on);
             on(Event::Answered { pushed: 0 });
         }
     }
+}
+
+/// Finds the refused parts and the messages in the answer to an `exchange`, or in a line of `serve`.
+pub(super) fn on_exchanged(finders: &Finders, body: &[u8], on: &mut dyn FnMut(Event<'_>)) {
+    for at in finders.code.find_iter(body) {
+        let code = quoted(&body[at + finders.code.needle().len()..]);
+        if let Some(code) = code.and_then(|code| std::str::from_utf8(code).ok()) {
+            on(Event::PartRefused { code });
+        }
+    }
+    on_messages(finders, body, on);
 }
 
 /// Finds each message by its payload. The reply destination can precede or follow the payload in the same object. The

@@ -1,6 +1,7 @@
 //! Answers requests. Each reply is a copy of the request's payload.
 //!
 //! A worker takes the plan's time for each request, one after the other. It does not look at deadlines.
+//! With [credit](Driver::credit), each reply leaves when it is ready, and credit and unfinished work add up to a batch.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -31,6 +32,11 @@ pub(super) struct Worker {
     unfinished: VecDeque<Unfinished>,
     /// Replies that are not sent yet.
     replies: Replies,
+    /// With credit: the replies of each request that has no answer yet, oldest first, and buffers to reuse.
+    unanswered: VecDeque<Replies>,
+    spare: Vec<Replies>,
+    /// The broker has said that it stops, so it has not served what it leaves unanswered.
+    is_leaving: bool,
     /// The requesters and the numbers of the requests that it has popped last.
     popped: Vec<(usize, u64)>,
     /// Where the latest reply goes.
@@ -72,6 +78,9 @@ impl Worker {
             sent_ns: 0,
             unfinished: VecDeque::new(),
             replies: Replies::default(),
+            unanswered: VecDeque::new(),
+            spare: Vec::new(),
+            is_leaving: false,
             popped: Vec::new(),
             name: Vec::new(),
             batch: Batch::default(),
@@ -101,9 +110,9 @@ impl Worker {
         self.unfinished.push_back(Unfinished { done_ns, name: self.name.clone(), payload: message.to_vec() });
     }
 
-    /// Makes the replies ready whose time is over. Without a subscription, those of one pop leave together.
-    fn work(&mut self, core: &mut Core) {
-        while let Some(next) = if self.is_subscriber { self.unfinished.front() } else { self.unfinished.back() } {
+    /// Makes the replies ready whose time is over. Unless they leave singly, those of one pop leave together.
+    fn work(&mut self, leave_singly: bool, core: &mut Core) {
+        while let Some(next) = if leave_singly { self.unfinished.front() } else { self.unfinished.back() } {
             if next.done_ns > core.now_ns {
                 return core.wake_at(self.slot, next.done_ns);
             }
@@ -113,8 +122,29 @@ impl Worker {
         }
     }
 
+    /// Sends the replies that are ready with new credit. Credit goes alone only if no response is left to deliver in.
+    fn send_with_credit(&mut self, credit: usize, driver: &mut dyn Driver, out: &mut Vec<u8>, core: &mut Core) {
+        self.is_leaving = !driver.takes_calls();
+        let room = core.plan.batch.saturating_sub(self.unfinished.len());
+        if self.is_leaving || self.replies.is_empty() && (room == 0 || !self.unanswered.is_empty()) {
+            return;
+        }
+        if std::mem::take(&mut self.is_paused) {
+            return core.retry_soon(self.slot);
+        }
+        let source = Source { queue: &self.flow.queues[self.queue], partitions: 1, partitions_max: 1, group: None };
+        driver.exchange(&self.replies, source, room.saturating_sub(credit), POP_WAIT_MS, out);
+        self.unanswered.push_back(std::mem::replace(&mut self.replies, self.spare.pop().unwrap_or_default()));
+        (self.state, self.sent_ns) = (WorkerState::Popping, core.now_ns);
+    }
+
     fn on_answer(&mut self) {
+        if let Some(mut replies) = self.unanswered.pop_front() {
+            replies.clear();
+            self.spare.push(replies);
+        }
         self.state = match self.state {
+            WorkerState::Popping if !self.unanswered.is_empty() => WorkerState::Popping,
             WorkerState::Replying(left) if left > 1 => WorkerState::Replying(left - 1),
             WorkerState::Replying(_) | WorkerState::Popping | WorkerState::Idle => WorkerState::Idle,
             WorkerState::Streaming => WorkerState::Streaming,
@@ -150,7 +180,11 @@ impl Role for Worker {
     }
 
     fn send(&mut self, driver: &mut dyn Driver, out: &mut Vec<u8>, core: &mut Core) {
-        self.work(core);
+        let credit = driver.credit();
+        self.work(self.is_subscriber || credit.is_some(), core);
+        if let Some(credit) = credit {
+            return self.send_with_credit(credit, driver, out, core);
+        }
         let can_send = match self.state {
             WorkerState::Idle => self.is_subscriber || self.unfinished.is_empty(),
             WorkerState::Streaming => !self.replies.is_empty(),
@@ -191,7 +225,14 @@ impl Role for Worker {
     }
 
     fn on_loss(&mut self, _loss: &Loss, _core: &mut Core) -> u64 {
-        self.replies.clear();
+        if std::mem::take(&mut self.is_leaving) {
+            for (name, payload) in self.unanswered.iter().flat_map(Replies::iter) {
+                self.replies.add(|out| out.extend_from_slice(name), payload);
+            }
+        } else {
+            self.replies.clear();
+        }
+        self.unanswered.clear();
         if self.is_subscriber {
             self.unfinished.clear();
         }
