@@ -10,7 +10,8 @@ from typing import TypeVar
 
 from ._connection import Address, Connection
 from ._error import Error, closed, is_about_owner, is_outage, is_unserved
-from ._silence import POPS_SILENCE_S, until_silent
+from ._silence import CALLS_SILENCE_S, POPS_SILENCE_S, until_silent
+from ._wire import OUTCOME, decode_lines
 
 T = TypeVar("T")
 
@@ -19,6 +20,7 @@ CONNECT_MAX_S = 3
 # A silent broker takes this part of an operation's time, which leaves the rest for the others.
 ATTEMPT_SHARE = 1 / 3
 BACKOFF_FIRST_S, BACKOFF_MAX_S = 0.05, 1
+PROBE_AGAIN_S = 60
 
 
 class Brokers:
@@ -48,6 +50,25 @@ class Brokers:
                 return connection
             connection.close()
         raise closed()
+
+    async def take(self) -> Connection:
+        """An idle connection to the current broker, or else a new one."""
+        return self._take_idle(monotonic()) or await self.connect(self.current)
+
+    async def probe(self, connection: Connection, route: bytes, empty: bytes) -> bool:
+        """Whether the broker sees a request that is pipelined behind another. If not, the connection is closed."""
+        can_pipeline = False
+        connection.silence_max_s, connection.is_movable = CALLS_SILENCE_S, True
+        self.watch()
+        try:
+            body = await connection.ask(route, empty, bytes, monotonic() + self.connect_s, copies=2)
+            can_pipeline = any(line.open == 0 for line in decode_lines(OUTCOME, body))
+            if can_pipeline and connection.error:
+                raise connection.error
+            return can_pipeline
+        finally:
+            if not can_pipeline:
+                connection.close()
 
     def fail_over(self, failed: Address) -> None:
         if failed is self.current:

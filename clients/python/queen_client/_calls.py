@@ -15,11 +15,11 @@ from typing import Any
 
 import msgspec
 
-from ._brokers import Brokers
+from ._brokers import PROBE_AGAIN_S, Brokers
 from ._connection import Address, Connection
 from ._error import Error, closed, is_about_body, is_about_owner, is_outage, is_unserved
 from ._silence import CALLS_SILENCE_S
-from ._wire import decode_lines, encode
+from ._wire import OUTCOME, decode_lines, encode
 
 ROUTE = b"ephemeral/requests"
 EMPTY_BATCH = b'{"requests":[],"pipelined":true}'
@@ -32,7 +32,6 @@ BATCH_BYTES_MAX = 60_000
 # The broker ends a call at its timeout. If it has not done so this much later, it counts as silent.
 GRACE_S = 2
 SWEEP_S = 0.1
-PROBE_AGAIN_S = 60
 
 
 class LargeCall(Exception):
@@ -112,7 +111,7 @@ class Channel:
 
     def _on_lines(self, text: bytes) -> None:
         replies = 0
-        for line in decode_lines(text):
+        for line in decode_lines(OUTCOME, text):
             call = self.open.pop(line.id, None)
             if call is None or call.future.done():
                 if line.stopping:
@@ -295,7 +294,7 @@ class Pool:
             connection = await self.brokers.connect(address)
             if self._is_for_large or monotonic() < self._proxied_until.get(address, 0):
                 self.channels += (Channel(self, connection, is_pipelined=False),)
-            elif await self._probe(connection):
+            elif await self.brokers.probe(connection, ROUTE, EMPTY_BATCH):
                 self.channels += (Channel(self, connection, is_pipelined=True),)
             else:
                 self._proxied_until[address] = monotonic() + PROBE_AGAIN_S
@@ -308,22 +307,6 @@ class Pool:
         finally:
             self._connecting = None
         self.flush_soon()
-
-    async def _probe(self, connection: Connection) -> bool:
-        """Whether the broker sees a request that is pipelined behind another. If not, the connection is closed."""
-        can_pipeline = False
-        connection.silence_max_s, connection.is_movable = CALLS_SILENCE_S, True
-        try:
-            lines = await connection.ask(
-                ROUTE, EMPTY_BATCH, decode_lines, monotonic() + self.brokers.connect_s, copies=2
-            )
-            can_pipeline = any(line.open == 0 for line in lines)
-            if can_pipeline and connection.error:
-                raise connection.error
-            return can_pipeline
-        finally:
-            if not can_pipeline:
-                connection.close()
 
     def _fail_queued(self, error: Error) -> None:
         while self.queued:

@@ -147,9 +147,9 @@ class Connection(asyncio.BufferedProtocol):
 
         # Without quotes, the type would be built for each request.
         def done(response: "bytes | Error") -> None:
-            self._deadline = math.inf
             if future.done():
                 return
+            self._deadline = math.inf
             try:
                 if isinstance(response, Error):
                     raise response
@@ -160,11 +160,15 @@ class Connection(asyncio.BufferedProtocol):
                 future.set_exception(Error("bad_response", f"{self.address.url} has sent unexpected JSON: {cause!r}"))
 
         self.send(target, body, done, copies, method)
+        self.expire_at(deadline)
+        return future
+
+    def expire_at(self, deadline: float) -> None:
+        """It closes with `timeout` then, unless this is called again."""
         self._deadline = deadline
         # A timer costs as much as a request, so one that is due earlier stays.
         if deadline < self._timer_at:
             self._watch()
-        return future
 
     def is_usable(self, now: float) -> bool:
         """Whether a request may be sent. Closes a connection that has been idle for too long."""

@@ -1,7 +1,8 @@
 """The worker's side of request and reply.
 
-Each `exchange` sends the replies that are ready and pops the next requests. Replies that become ready while it waits go
-out on another connection. Each request has its own task and context.
+Replies and credit for further calls go out on one connection, a `Feed`. Without one, each `exchange` sends the replies
+that are ready and pops the next requests, and replies that become ready while it waits go out on another connection.
+That also deals with all errors. Each request has its own task and context.
 """
 
 import asyncio
@@ -11,10 +12,13 @@ from contextvars import copy_context
 from time import monotonic
 from typing import Any
 
-from ._brokers import Brokers
+from ._brokers import PROBE_AGAIN_S, Brokers
+from ._calls import BATCH_BYTES_MAX
 from ._context import RUNNING
-from ._error import Error, WorkerError, is_about_body, is_about_owner, log
-from ._wire import ANY, EXCHANGED, Job, decode, encode
+from ._error import Error, WorkerError, is_about_body, is_about_owner, is_outage, log
+from ._feed import ROUTE as FEED_ROUTE
+from ._feed import Feed
+from ._wire import ANY, EXCHANGED, Exchanged, Job, decode, encode
 from ._workers import POP_WAIT_S, outlive
 
 ROUTE = b"ephemeral/exchange"
@@ -23,6 +27,8 @@ REPLIES_BYTES_MAX = 1 << 20
 HOLD_MAX_S = 0.005
 # A pop takes only as many calls as can start within this time, judged by the last batch. The first takes one.
 START_MAX_S = 0.02
+# After a feed has ended, exchanges take over for this long.
+FEED_AGAIN_S = 1
 HANDLER_FAILED, REPLY_REFUSED = {"error": {"code": "handler_failed"}}, {"error": {"code": "reply_refused"}}
 
 
@@ -46,9 +52,14 @@ class Server:
         self._gate = asyncio.Lock()
         self._progress = asyncio.Event()
         self._is_popping = False
+        self._feed: Feed | None = None
+        self._feed_at = 0.0
+        self._is_flush_due = False
+        # Set after handlers have kept the loop busy. What is read next may have arrived that early.
+        self._unread_since = 0.0
 
     async def run(self, stop: asyncio.Event) -> None:
-        self._context = copy_context()
+        self._context, self._stop = copy_context(), stop
         try:
             try:
                 await self._pop_until(stop)
@@ -66,6 +77,10 @@ class Server:
     async def _pop_until(self, stop: asyncio.Event) -> None:
         has_failed = False
         while not stop.is_set():
+            if not has_failed and monotonic() >= self._feed_at:
+                pause_s = await self._use_feed()
+                self._feed_at = monotonic() + pause_s
+                continue
             replies = [] if self._unstarted else self._take_replies()
             room = self._concurrency - len(self._handlers) - len(self._replies)
             if self._unstarted or not room:
@@ -74,8 +89,7 @@ class Server:
             self._is_popping = True
             if self._replies:
                 self._send_soon()
-            batch = min(room, self._batch_max)
-            body = b'{"pushes":[%b],"pop":{%b,"batch":%d}}' % (b",".join(replies), self._pop_members, batch)
+            body = self._body(replies, min(room, self._batch_max))
             try:
                 refusal = await self._brokers.request(
                     ROUTE, body, self._on_response, is_repeatable=False, wait_s=POP_WAIT_S, stop=stop, is_movable=True
@@ -93,6 +107,87 @@ class Server:
                         self._brokers.fail_over(self._brokers.current)
                     await outlive(refusal, self._queue)
 
+    async def _use_feed(self) -> float:
+        """Serves on a feed until that ends. Returns the time until the next is worth a try."""
+        brokers, address = self._brokers, self._brokers.current
+        self._is_popping = True
+        self._send_soon()
+        try:
+            connection = await brokers.take()
+            if not await brokers.probe(connection, FEED_ROUTE, b"{}"):
+                return PROBE_AGAIN_S
+        except Error as error:
+            if error.code == "unreachable":
+                brokers.fail_over(address)
+            return FEED_AGAIN_S if is_outage(error) or error.status == 401 else PROBE_AGAIN_S
+        feed = self._feed = Feed(brokers, connection, self._on_line, self._on_feed_response)
+        try:
+            self._flush()
+            await feed.closed.wait()
+        finally:
+            self._feed = None
+            connection.close()
+        if feed.error:
+            self._send_soon()
+            await outlive(feed.error, self._queue, is_first=True)
+        return FEED_AGAIN_S
+
+    def _body(self, replies: list[bytes], batch: int) -> bytes:
+        if batch > 0:
+            return b'{"pushes":[%b],"pop":{%b,"batch":%d}}' % (b",".join(replies), self._pop_members, batch)
+        return b'{"pushes":[%b]}' % b",".join(replies)
+
+    def _send_on_feed(self, may_pop: bool) -> bool:
+        """Sends the replies with new credit, or credit alone once none is left. Returns false if no feed takes them."""
+        feed, replies = self._feed, self._replies
+        if not feed:
+            return False
+        if self._stop.is_set() or sum(map(len, replies)) > BATCH_BYTES_MAX:
+            feed.is_ending = True
+        if not feed.takes_requests():
+            return False
+        wanted = min(self._concurrency - len(self._handlers), self._batch_max - self._unstarted) if may_pop else 0
+        batch = max(0, wanted - feed.credit)
+        if replies or (batch and not feed.credit):
+            self._replies = []
+            feed.send(self._body(replies, batch), replies, batch)
+        return True
+
+    def _flush(self) -> None:
+        self._is_flush_due = False
+        if not self._send_on_feed(may_pop=True) and self._is_popping:
+            self._start_sender()
+
+    def _on_feed_response(self, unserved: list[bytes]) -> None:
+        self._replies += unserved
+        if self._feed and (unserved or not self._feed.credit):
+            self._send_soon()
+
+    def _on_line(self, line: Exchanged) -> None:
+        now = monotonic()
+        self._start(line, self._unread_since or now)
+        if line.messages:
+            # It runs right after the handlers have started, so quick replies share its request.
+            self._is_flush_due = True
+            self._loop.call_soon(self._on_started, now)
+
+    def _on_started(self, read_at: float) -> None:
+        if self._unstarted:
+            self._is_flush_due = False
+        elif (busy_s := monotonic() - read_at) > START_MAX_S:
+            # Credit that stands while a handler blocks takes calls which cannot start.
+            self._fit_batch(busy_s)
+            self._unread_since = read_at
+            # Timers run after the loop has read its sockets. It takes a second read to find a close behind the last bytes.
+            self._loop.call_later(0, self._loop.call_later, 0, self._on_polled, read_at)
+        else:
+            self._flush()
+
+    def _on_polled(self, read_at: float) -> None:
+        if self._unread_since == read_at:
+            self._unread_since = 0
+        self._flush()
+
     async def _finish(self) -> None:
         while self._handlers or self._replies or self._sender:
             self._send_soon()
@@ -105,18 +200,22 @@ class Server:
     def _on_response(self, body: bytes) -> Error | None:
         """Returns the pop's error. Handlers start before `_pop_until` wakes, so quick replies catch its exchange."""
         exchanged = decode(EXCHANGED, body)
+        if exchanged.messages:
+            self._is_popping = False
+        self._start(exchanged, monotonic())
+        return exchanged.pop_error.as_error() if exchanged.pop_error else None
+
+    def _start(self, exchanged: Exchanged, arrived: float) -> None:
         for push in exchanged.pushes:
             if push.code:
                 log.warning("a reply of %r has failed: %s", self._queue, push.as_error())
         if exchanged.messages:
-            now = monotonic()
-            self._is_popping, self._hold_until = False, now + HOLD_MAX_S
-            self._unstarted = self._last_batch = len(exchanged.messages)
+            self._hold_until = arrived + HOLD_MAX_S
+            self._unstarted = self._last_batch = self._unstarted + len(exchanged.messages)
             for job in exchanged.messages:
                 # `create_task` and a generated name cost a lone call several percent.
-                task = asyncio.Task(self._handle(job, now), loop=self._loop, name="handler", context=self._context.copy())
+                task = asyncio.Task(self._handle(job, arrived), loop=self._loop, name="handler", context=self._context.copy())
                 self._handlers[id(job)] = task
-        return exchanged.pop_error.as_error() if exchanged.pop_error else None
 
     async def _handle(self, job: Job, arrived: float) -> None:
         try:
@@ -125,6 +224,8 @@ class Server:
             self._unstarted -= 1
             if not self._unstarted:
                 self._fit_batch(monotonic() - arrived)
+                if self._feed:
+                    self._send_soon()
             self._progress.set()
             if job.deadline_ms is None or monotonic() < arrived + job.deadline_ms / 1000:
                 RUNNING.set((job, arrived))
@@ -164,7 +265,8 @@ class Server:
     async def _send_overdue(self) -> None:
         async with self._gate:
             if self._replies and monotonic() > self._hold_until:
-                await self._send(self._take_replies())
+                if not self._send_on_feed(may_pop=False):
+                    await self._send(self._take_replies())
                 self._hold_until = monotonic() + HOLD_MAX_S
 
     def _take_replies(self) -> list[bytes]:
@@ -174,6 +276,13 @@ class Server:
         return taken
 
     def _send_soon(self) -> None:
+        if not self._feed:
+            self._start_sender()
+        elif not self._is_flush_due:
+            self._is_flush_due = True
+            self._loop.call_soon(self._flush)
+
+    def _start_sender(self) -> None:
         if self._replies and not self._sender:
             self._sender = self._loop.create_task(self._send_all())
 
@@ -184,7 +293,7 @@ class Server:
         self._progress.set()
 
     async def _send(self, replies: list[bytes]) -> None:
-        body = b'{"pushes":[%b]}' % b",".join(replies)
+        body = self._body(replies, 0)
         try:
             await self._brokers.request(ROUTE, body, self._on_response, is_repeatable=False, is_movable=True)
         except Error as error:

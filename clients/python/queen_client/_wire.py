@@ -50,9 +50,13 @@ class Job(Shape):
 
 
 class Exchanged(Shape):
+    """The response to `exchange`, or a line of `serve`."""
+
     pushes: tuple[Outcome, ...] = ()
     messages: tuple[Job, ...] = ()
     pop_error: Outcome | None = None
+    open: int | None = None
+    stopping: bool = False
 
 
 OUTCOME = Decoder(Outcome)
@@ -73,11 +77,11 @@ def decode(decoder: Decoder[T], text: bytes) -> T:
         raise Error("bad_response", f"{cause}, in {text[:200]!r}") from None
 
 
-def decode_lines(text: bytes) -> list[Outcome]:
+def decode_lines(decoder: Decoder[T], text: bytes) -> list[T]:
     try:
-        return OUTCOME.decode_lines(text)
+        return decoder.decode_lines(text)
     except (msgspec.DecodeError, ValueError, RecursionError):
-        return [decode(OUTCOME, line) for line in text.splitlines()]
+        return [decode(decoder, line) for line in text.splitlines()]
 
 
 def refusal(status: int, body: bytes, retry_after: float | None) -> Error:

@@ -102,8 +102,8 @@ def test_quick_handlers_get_whole_batches(drive, broker):
     client.start("serve", queue=queue)
     assert [call.result() for call in calls] == list(range(2000))
     page = Caller(broker.url, None).ok("GET", "/metrics/prometheus").splitlines()
-    exchanges = [float(line.split()[-1]) for line in page if "_count{" in line and '"exchange' in line]
-    assert 0 < sum(exchanges) < 500
+    requests = [float(line.split()[-1]) for line in page if "_count{" in line and ('"exchange' in line or '"serve"' in line)]
+    assert 0 < sum(requests) < 500
 
 
 def test_a_call_goes_on_with_the_next_token_if_the_first_is_refused(drive, tmp_path):
