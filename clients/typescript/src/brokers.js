@@ -2,7 +2,7 @@
 import { performance } from "node:perf_hooks";
 import { Connection } from "./connection.js";
 import { QueenError, closed, isAboutOwner, isOutage, isUnserved, own } from "./errors.js";
-import { POPS_SILENCE_MS, untilSilent } from "./silence.js";
+import { CALLS_SILENCE_MS, POPS_SILENCE_MS, untilSilent } from "./silence.js";
 import { Token } from "./token.js";
 import { abortable, onAbort, sleep } from "./waiting.js";
 /** @import { Address } from "./address.js" */
@@ -12,9 +12,10 @@ import { abortable, onAbort, sleep } from "./waiting.js";
 const IDLE_CONNECTIONS_MAX = 64;
 const CONNECT_MAX_MS = 3000;
 // A silent broker takes this part of an operation's time, which leaves the rest for the others.
-const ATTEMPT_SHARE = 1 / 3;
+export const ATTEMPT_SHARE = 1 / 3;
 const BACKOFF_FIRST_MS = 50;
 const BACKOFF_MAX_MS = 1000;
+export const PROBE_AGAIN_MS = 60_000;
 
 /**
  * @typedef {object} Request
@@ -63,6 +64,29 @@ export class Brokers {
     const connection = new Connection(this, address, Math.min(this.connectMs, withinMs));
     await connection.opened.finally(onAbort(signal, () => connection.close()));
     return connection;
+  }
+
+  /** An idle connection to the current broker, or else a new one. */
+  async take() {
+    return this.#takeIdle(performance.now()) ?? this.connect(this.current);
+  }
+
+  /**
+   * Whether the broker sees a request that is pipelined behind another. If not, the connection is closed.
+   * @param {Connection} connection @param {string} route @param {string} empty
+   */
+  async probe(connection, route, empty) {
+    let canPipeline = false;
+    connection.silenceMaxMs = CALLS_SILENCE_MS;
+    connection.isMovable = true;
+    this.watch();
+    try {
+      const body = await connection.ask("POST", route, empty, performance.now() + this.connectMs, 2);
+      canPipeline = readOrFail(connection.address, body, (lines) => lines.split("\n").some((line) => line && JSON.parse(line).open === 0));
+      return canPipeline;
+    } finally {
+      if (!canPipeline) connection.close();
+    }
   }
 
   /** @param {Address} failed */
@@ -195,7 +219,7 @@ export class Brokers {
 }
 
 /** @template T @param {Address} address @param {string} body @param {(body: string) => T} read */
-export function readOrFail(address, body, read) {
+function readOrFail(address, body, read) {
   try {
     return read(body);
   } catch (cause) {

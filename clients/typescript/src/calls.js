@@ -1,14 +1,12 @@
 // The caller's side of request and reply. A call is queued in a `Pool` until a `Channel` takes it, and is open there until its line
 // arrives. One channel carries all calls if pipelining reaches the broker. Behind an HTTP proxy, each open batch needs its own.
 import { performance } from "node:perf_hooks";
-import { readOrFail } from "./brokers.js";
+import { PROBE_AGAIN_MS } from "./brokers.js";
 import { Channel, EMPTY_BATCH, ROUTE } from "./channel.js";
 import { QueenError, closed, isAboutOwner, isOutage, isUnserved, own } from "./errors.js";
-import { CALLS_SILENCE_MS } from "./silence.js";
 import { nothing, onAbort, polled } from "./waiting.js";
 /** @import { Address } from "./address.js" */
 /** @import { Brokers } from "./brokers.js" */
-/** @import { Connection } from "./connection.js" */
 
 const OPEN_CALLS_MAX = 10_000;
 const CHANNELS_MAX = 256;
@@ -20,7 +18,6 @@ export const BATCH_BYTES_MAX = 60_000;
 // For a call's id and times.
 const FRAME_BYTES = 60;
 const SWEEP_MS = 100;
-const PROBE_AGAIN_MS = 60_000;
 
 export class Call {
   /** Its pool sets it. */
@@ -219,7 +216,7 @@ export class Pool {
       const connection = await this.brokers.connect(address);
       token = this.brokers.token.header;
       const isPlain = this.#isForLarge || performance.now() < (this.#proxiedUntil.get(address) ?? 0);
-      if (isPlain || (await this.#probe(connection))) {
+      if (isPlain || (await this.brokers.probe(connection, ROUTE, EMPTY_BATCH))) {
         if (connection.error) throw connection.error;
         this.channels.add(new Channel(this, connection, !isPlain));
       } else {
@@ -234,20 +231,6 @@ export class Pool {
     }
     this.#isConnecting = false;
     this.flushSoon();
-  }
-
-  /** Whether the broker sees a request that is pipelined behind another. If not, the connection is closed. @param {Connection} connection */
-  async #probe(connection) {
-    let canPipeline = false;
-    connection.silenceMaxMs = CALLS_SILENCE_MS;
-    connection.isMovable = true;
-    try {
-      const body = await connection.ask("POST", ROUTE, EMPTY_BATCH, performance.now() + this.brokers.connectMs, 2);
-      canPipeline = readOrFail(connection.address, body, (lines) => lines.split("\n").some((line) => line && JSON.parse(line).open === 0));
-      return canPipeline;
-    } finally {
-      if (!canPipeline) connection.close();
-    }
   }
 
   #sweepLater() {

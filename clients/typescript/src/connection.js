@@ -62,7 +62,7 @@ export class Connection {
       this.parser.end();
       this.close();
     });
-    this.#expireAt(performance.now() + timeoutMs);
+    this.expireAt(performance.now() + timeoutMs);
   }
 
   get isWritable() {
@@ -87,10 +87,11 @@ export class Connection {
    */
   ask(method, target, body, deadline, copies = 1) {
     return new Promise((resolve, reject) => {
-      this.#expireAt(deadline);
+      this.expireAt(deadline);
+      let responses = 0;
       /** @type {Done} */
       const done = (response) => {
-        this.#deadline = Infinity;
+        if (!responses++) this.#deadline = Infinity;
         if (typeof response === "string") resolve(response);
         else reject(response);
       };
@@ -125,8 +126,8 @@ export class Connection {
     this.onChange();
   }
 
-  /** @param {number} deadline */
-  #expireAt(deadline) {
+  /** It closes with `timeout` then, unless this is called again. @param {number} deadline */
+  expireAt(deadline) {
     this.#deadline = deadline;
     // A timer costs a good part of a request, so one that is due earlier stays.
     if (deadline >= this.#timerAt || this.error) return;
@@ -138,7 +139,7 @@ export class Connection {
 
   #onTimer() {
     this.#timerAt = Infinity;
-    if (performance.now() < this.#deadline) this.#expireAt(this.#deadline);
+    if (performance.now() < this.#deadline) this.expireAt(this.#deadline);
     else this.close(new QueenError(this.#isOpen ? "timeout" : "unreachable", `${this.address.url} did not respond in time`));
   }
 

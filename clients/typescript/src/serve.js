@@ -1,9 +1,13 @@
-// The worker's side of request and reply. Each `exchange` sends the replies that are ready and pops the next calls.
-// Replies that become ready while it waits go out on another connection.
+// The worker's side of request and reply. Replies and credit for further calls go out on one connection, a `Feed`.
+// Without one, each `exchange` sends the replies that are ready and pops the next calls, and replies that become ready while it waits
+// go out on another connection. That also deals with all errors.
 import { performance } from "node:perf_hooks";
 import { encode, fitting } from "./bodies.js";
-import { WorkerError, errorOf, isAboutBody, isAboutOwner, own } from "./errors.js";
-import { nothing, onAbort } from "./waiting.js";
+import { PROBE_AGAIN_MS } from "./brokers.js";
+import { BATCH_BYTES_MAX } from "./calls.js";
+import { WorkerError, errorOf, isAboutBody, isAboutOwner, isOutage, own } from "./errors.js";
+import { ROUTE as FEED_ROUTE, Feed } from "./feed.js";
+import { nothing, onAbort, polled } from "./waiting.js";
 import { POP_WAIT_MS, outlive } from "./workers.js";
 /** @import { CallHandler, MessageHeaders } from "./api.js" */
 /** @import { Brokers } from "./brokers.js" */
@@ -12,15 +16,23 @@ import { POP_WAIT_MS, outlive } from "./workers.js";
 
 const ROUTE = "ephemeral/exchange";
 const REPLIES_BYTES_MAX = 1 << 20;
+// For the JSON around a reply's inbox and message.
+const REPLY_FRAME_BYTES = 27;
 // Once the handlers of a batch have kept the loop busy for this long, their replies go before the next handler.
 const HOLD_MAX_MS = 5;
 // A pop takes only as many calls as can start within this time, judged by the last batch. The first takes one.
 const START_MAX_MS = 20;
+// After a feed has ended, exchanges take over for this long.
+const FEED_AGAIN_MS = 1000;
 const HANDLER_FAILED = '{"error":{"code":"handler_failed"}}';
 const REPLY_REFUSED = '{"error":{"code":"reply_refused"}}';
 
 /** @typedef {{ payload: unknown, replyTo?: string, deadlineMs?: number, headers?: MessageHeaders }} Job */
 /** @typedef {{ inbox: string, message: string }} Reply */
+/**
+ * The response to `exchange`, or a line of `serve`.
+ * @typedef {{ pushes?: Outcome[], messages?: Job[], popError?: Outcome, open?: number, stopping?: boolean }} Exchanged
+ */
 
 /** Resolves once the promises that need no I/O have run. Call it from a promise job. @returns {Promise<void>} */
 const settled = () => new Promise((resolve) => process.nextTick(resolve));
@@ -89,6 +101,14 @@ export class Server {
   /** Whether the loop is about to take the replies. */
   #isCollecting = false;
   #onProgress = nothing;
+  /** @type {Feed | undefined} */
+  #feed;
+  /** The calls that it has delivered, which have not started. @type {Job[]} */
+  #delivered = [];
+  /** When the first of them arrived, at the earliest. */
+  #deliveredAt = 0;
+  /** Set after handlers have kept the loop busy. What is read next may have arrived that early. */
+  #unreadSince = 0;
 
   /**
    * @param {Brokers} brokers @param {string} queue @param {CallHandler<any, unknown>} handler
@@ -115,7 +135,11 @@ export class Server {
 
   async #popUntilStopped() {
     const stop = this.#control.stop.signal;
-    for (let hasFailed = false; !stop.aborted; ) {
+    for (let hasFailed = false, feedAt = 0; !stop.aborted; ) {
+      if (!hasFailed && performance.now() >= feedAt) {
+        feedAt = (await this.#useFeed()) + performance.now();
+        continue;
+      }
       if (this.#running >= this.#concurrency) {
         await this.#progress();
         await settled();
@@ -123,7 +147,7 @@ export class Server {
       }
       const replies = this.#takeReplies();
       const batch = Math.max(1, Math.min(this.#batchMax, this.#concurrency - this.#running - this.#replies.length));
-      const body = `{${pushesOf(replies)},"pop":{${this.#popMembers},"batch":${batch}}}`;
+      const body = this.#bodyOf(replies, batch);
       this.#stopCollecting();
       let popped;
       try {
@@ -145,28 +169,113 @@ export class Server {
     }
   }
 
+  /** Serves on a feed until that ends. Returns the time until the next is worth a try. */
+  async #useFeed() {
+    const brokers = this.#brokers;
+    const address = brokers.current;
+    let connection;
+    this.#stopCollecting();
+    try {
+      connection = await brokers.take();
+      if (!(await brokers.probe(connection, FEED_ROUTE, "{}"))) return PROBE_AGAIN_MS;
+    } catch (failure) {
+      const error = own(failure);
+      if (error.code === "unreachable") brokers.failOver(address);
+      return isOutage(error) || error.status === 401 ? FEED_AGAIN_MS : PROBE_AGAIN_MS;
+    }
+    const feed = (this.#feed = new Feed(brokers, connection, this.#onLine, (unserved) => {
+      for (const reply of unserved) this.#replies.push(reply);
+      if (unserved.length || !feed.credit) this.#onProgress();
+    }));
+    connection.onChange = () => this.#onProgress();
+    try {
+      await this.#serveOn(feed);
+    } finally {
+      this.#feed = undefined;
+      connection.close();
+    }
+    this.#stopCollecting();
+    if (feed.error) await outlive(feed.error, this.#queue, brokers.log, this.#control.stop.signal, true);
+    return FEED_AGAIN_MS;
+  }
+
+  /** @param {Feed} feed */
+  async #serveOn(feed) {
+    for (;;) {
+      if (feed.connection.needsCheck(performance.now())) await feed.connection.check();
+      this.#isCollecting = this.#sendOnFeed(true);
+      if (!this.#isCollecting) this.#stopCollecting();
+      if (!this.#delivered.length) {
+        if (feed.connection.error) return;
+        await this.#progress();
+        // Handlers that end in the same turn of the loop share a request.
+        if (!this.#delivered.length) await new Promise(setImmediate);
+        if (!this.#delivered.length || this.#replies.length) continue;
+      }
+      const began = performance.now();
+      await this.#startAll(this.#delivered.splice(0), this.#deliveredAt);
+      if (performance.now() - began > START_MAX_MS) {
+        this.#unreadSince = began;
+        // It takes a second read to find a close behind the last bytes.
+        await polled().then(polled);
+        this.#unreadSince = 0;
+      }
+    }
+  }
+
+  #onLine = (/** @type {Exchanged} */ line) => {
+    const { jobs } = this.#take(line);
+    if (!this.#delivered.length) this.#deliveredAt = this.#unreadSince || performance.now();
+    for (const job of jobs) this.#delivered.push(job);
+    this.#onProgress();
+  };
+
+  /** Sends the replies with new credit, or credit alone once none is left. Returns false if no feed takes them. @param {boolean} mayPop */
+  #sendOnFeed(mayPop) {
+    const feed = this.#feed;
+    const replies = this.#replies;
+    if (!feed) return false;
+    let bytes = 0;
+    for (const { inbox, message } of replies) bytes += Buffer.byteLength(message) + inbox.length + REPLY_FRAME_BYTES;
+    if (this.#control.stop.signal.aborted || bytes > BATCH_BYTES_MAX) feed.isEnding = true;
+    if (!feed.takesRequests()) return false;
+    const wanted = mayPop ? Math.min(this.#concurrency - this.#running, this.#batchMax) - this.#delivered.length : 0;
+    const batch = Math.max(0, wanted - feed.credit);
+    if (replies.length || (batch && !feed.credit)) {
+      this.#replies = [];
+      feed.send(this.#bodyOf(replies, batch), replies, batch);
+    }
+    return true;
+  }
+
+  /** @param {Reply[]} replies @param {number} batch */
+  #bodyOf(replies, batch) {
+    return batch ? `{${pushesOf(replies)},"pop":{${this.#popMembers},"batch":${batch}}}` : `{${pushesOf(replies)}}`;
+  }
+
   /** @returns {Promise<void>} */
   #progress() {
     return new Promise((resolve) => (this.#onProgress = resolve));
   }
 
-  #read = (/** @type {string} */ body) => {
-    /** @type {{ pushes?: Outcome[], messages?: Job[], popError?: Outcome }} */
-    const { pushes = [], messages = [], popError } = JSON.parse(body);
+  #read = (/** @type {string} */ body) => this.#take(JSON.parse(body));
+
+  /** @param {Exchanged} exchanged */
+  #take({ pushes = [], messages = [], popError }) {
     for (const push of pushes) if (push.code) this.#brokers.log.warn(`a reply of ${JSON.stringify(this.#queue)} has failed: ${errorOf(push)}`);
     return { jobs: messages, error: popError && errorOf(popError) };
-  };
+  }
 
   /** Starts the handlers, and sizes the next batch by the time that this takes. @param {Job[]} jobs */
-  async #startAll(jobs) {
-    const arrived = performance.now();
-    let holdUntil = arrived + HOLD_MAX_MS;
+  async #startAll(jobs, arrived = performance.now()) {
+    const began = performance.now();
+    let holdUntil = began + HOLD_MAX_MS;
     this.#isCollecting = true;
     for (const job of jobs) {
       let now = performance.now();
       if (now > holdUntil) {
         await settled();
-        if (this.#replies.length) await this.#send(this.#takeReplies());
+        if (this.#replies.length && !this.#sendOnFeed(false)) await this.#send(this.#takeReplies());
         now = performance.now();
         holdUntil = now + HOLD_MAX_MS;
       }
@@ -175,7 +284,7 @@ export class Server {
     }
     // So the replies of quick async handlers catch the next exchange.
     if (this.#running) await settled();
-    const tookMs = performance.now() - arrived;
+    const tookMs = performance.now() - began;
     const grown = Math.min(Math.max(this.#batchMax, 2 * jobs.length), this.#concurrency);
     this.#batchMax = tookMs > START_MAX_MS ? Math.max(1, Math.floor((jobs.length * START_MAX_MS) / tookMs)) : grown;
   }
@@ -244,7 +353,7 @@ export class Server {
   /** @param {Reply[]} replies */
   async #send(replies) {
     try {
-      await this.#brokers.request({ target: ROUTE, body: `{${pushesOf(replies)}}`, isRepeatable: false, isMovable: true }, this.#read);
+      await this.#brokers.request({ target: ROUTE, body: this.#bodyOf(replies, 0), isRepeatable: false, isMovable: true }, this.#read);
     } catch (error) {
       await this.#onRefusal(replies, own(error));
     }

@@ -15,7 +15,7 @@ from conformance import LANGUAGES, payloads
 from conftest import TIMEOUT_S, eventually
 from kafka_node import new_name
 
-pytestmark = pytest.mark.parametrize("language", [it for it in LANGUAGES if it in ("python",)])
+pytestmark = pytest.mark.parametrize("language", [it for it in LANGUAGES if it in ("python", "typescript")])
 
 
 @contextlib.contextmanager
