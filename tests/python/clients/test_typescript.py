@@ -222,3 +222,51 @@ def test_responses_are_parsed_wherever_a_read_ends_and_malformed_ones_fail(node)
           await assert.rejects(new Client(await mock((socket) => socket.write(text))).request("GET", "/health"), { code: "bad_response" });
         }
     """)
+
+
+def test_fuzzed_responses_give_the_same_result_wherever_reads_end(node):
+    node(r"""
+        const { Parser } = await import(`${SOURCE}/parser.js`);
+        const RESPONSES = [
+          "HTTP/1.1 100 Continue\r\n\r\n",
+          "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5;x=y\r\nä\nbc\r\n2\r\nd\n\r\n0\r\nA: b\r\n\r\n",
+          "HTTP/1.1 200 \r\ncontent-length: 12\r\nx-queen-ignored: a\r\n\r\n{\"open\":0}\n1",
+          "HTTP/1.1 429 No\r\nRetry-After: 2\r\nconnection: close\r\ncontent-length: 5\r\n\r\n😀\n",
+          "HTTP/1.1 204 None\r\n\r\n",
+          "HTTP/1.0 502 Bad\r\n\r\nto the end",
+        ];
+        const PIECES = ["", "\r\n", "\n", "\r", "0", "f", "-1", "9".repeat(20), ";", " ", "\r\ncontent-length: 3", "\r\ntransfer-encoding: chunked"];
+        let state = 1;
+        const below = (bound) => (state = (state * 48271) % 2147483647) % bound;
+        const pick = (items) => items[below(items.length)];
+
+        function parse(bytes, isStreamed, nextSize) {
+          const seen = [], buffer = Buffer.alloc(bytes.length + 8);
+          let lines = "";
+          const parser = new Parser((head, body) => (seen.push({ head, lines, body }), (lines = "")));
+          if (isStreamed) parser.onLines = (text) => (assert(text.endsWith("\n")), (lines += text));
+          try {
+            // Each read overwrites the last, and leaves other bytes behind its end.
+            for (let at = 0, size; at < bytes.length; at += size) parser.feed(buffer.fill("\r\n"), (size = bytes.copy(buffer, 0, at, at + nextSize())));
+            parser.end();
+          } catch (error) {
+            // Any other class is a fault of the parser.
+            assert.equal(error.constructor, Error, error.stack);
+            return { seen, lines, error: error.message };
+          }
+          return { seen, lines };
+        }
+
+        let failures = 0;
+        for (let round = 0; round < 10_000; round++) {
+          let bytes = Buffer.from(Array.from({ length: 1 + below(4) }, () => pick(RESPONSES)).join(""));
+          for (let edits = below(4); edits > 0; edits--) {
+            const at = below(bytes.length + 1);
+            bytes = Buffer.concat([bytes.subarray(0, at), Buffer.from(below(3) ? pick(PIECES) : [below(256)]), bytes.subarray(at + below(4))]);
+          }
+          const whole = parse(bytes, round % 2, () => bytes.length);
+          assert.deepEqual(parse(bytes, round % 2, () => 1 + below(16)), whole, `round ${round}: ${JSON.stringify(bytes.toString("latin1"))}`);
+          if (whole.error) failures++;
+        }
+        assert(failures > 1000 && failures < 9000, `${failures} failures`);
+    """)
