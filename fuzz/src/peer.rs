@@ -127,6 +127,9 @@ fn send_to_listener(data: &[u8]) {
                 if let Ask::Push(push) = &request.ask {
                     assert_eq!(push.payloads().map(<[u8]>::len).sum::<usize>(), push.bytes.len());
                 }
+                if let Ask::Batch(batch) = &request.ask {
+                    assert_eq!(batch.iter().count(), batch.pushes());
+                }
                 match id % 3 {
                     0 => {}
                     1 => {

@@ -289,6 +289,8 @@ impl Actor {
                 let body =
                     json!({ "requests": [{ "id": 1, "queue": "unanswered", "payload": payload, "timeout": 1 }] });
                 self.send("POST", "/api/v1/ephemeral/requests", "/api/v1/ephemeral/requests", &body);
+                let body = json!({ "pop": { "queue": "unanswered", "partition": "empty" } });
+                self.send("POST", "/api/v1/ephemeral/serve", "/api/v1/ephemeral/serve", &body);
                 self.send(
                     "POST",
                     "/api/v1/ephemeral/reset",

@@ -157,7 +157,7 @@ fn every_family_of_routes_has_one_code_for_all_invalid_requests() {
         assert_eq!(response.failure(), (400, code.to_owned()), "{method} {target} {body:?}: {}", response.text());
     };
     for body in bodies {
-        for route in ["push", "ack", "request", "requests", "exchange", "configure", "reset"] {
+        for route in ["push", "ack", "request", "requests", "exchange", "serve", "configure", "reset"] {
             // An exchange without parts is valid and does nothing.
             if route != "exchange" || !body.starts_with("{\"") {
                 expect_code("POST", &format!("/api/v1/ephemeral/{route}"), body, "ephemeral_bad_request");

@@ -15,7 +15,7 @@ OPEN = {"auth_me", "auth_check", "page", "page_file", "openapi", "livez", "ready
 SKIPPED = {"metrics", "prometheus"}
 # The traffic of applications, and what changes nothing. Every other route that is not a GET is audited.
 UNAUDITED = {
-    "push", "ack", "request", "requests", "exchange",
+    "push", "ack", "request", "requests", "exchange", "serve",
     "durable_push", "durable_ack", "durable_ack_batch", "transaction", "lease_extend",
     "keys", "key_put", "key_delete", "locks", "timers", "timer_cancel", "trace", "stream_cycle", "stream_claim",
     "fetch", "partitions_changed", "stream_state", "stream_partitions", "stats_refresh", "auth_check",
@@ -37,6 +37,7 @@ def requests(message):
         "request": queue | {"payload": 1, "timeout": 1},
         "requests": {"requests": [queue | {"id": 1, "payload": 1, "timeout": 1}]},
         "exchange": {"pushes": [one], "pop": queue},
+        "serve": {"pop": queue},
         "configure": queue | {"options": {}},
         "reset": queue,
         "durable_push": {"items": [queue | {"payload": 1}]},
@@ -166,6 +167,8 @@ def is_filtered(name, operation, answer):
     """Whether a success is right for a user without rights."""
     if name == "requests":
         return answer["code"] == "forbidden"
+    if name == "serve":
+        return answer["popError"]["code"] == "forbidden"
     if name == "exchange":
         return [part["code"] for part in (*answer["pushes"], answer["popError"])] == ["forbidden"] * 2
     if name == "buffer_status":

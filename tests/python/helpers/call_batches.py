@@ -21,13 +21,23 @@ class Connection:
         self.socket = socket.create_connection((url.hostname, url.port), TIMEOUT_S)
 
     def encode(self, calls, key=None, version="1.1", **members):
-        body = json.dumps({"requests": calls, **members})
+        return self.request("requests", {"requests": calls, **members}, key, version)
+
+    def request(self, route, members, key=None, version="1.1"):
+        body = json.dumps(members)
         credential = f"authorization: Bearer {key}\r\n" if key else ""
-        return f"POST {API}/requests HTTP/{version}\r\nhost: localhost\r\n{credential}content-length: {len(body)}\r\n\r\n{body}".encode()
+        return f"POST {API}/{route} HTTP/{version}\r\nhost: localhost\r\n{credential}content-length: {len(body)}\r\n\r\n{body}".encode()
 
     def send(self, calls, **members):
         self.socket.sendall(self.encode(calls, **members))
         return self
+
+    def post(self, route, key=None, **members):
+        self.socket.sendall(self.request(route, members, key))
+        return self
+
+    def ask(self, route, key=None, **members):
+        return json.load(self.post(route, key, **members).response())
 
     def makefile(self, mode):
         # A larger buffer would swallow the next response.

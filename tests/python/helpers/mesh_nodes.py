@@ -1,6 +1,7 @@
 """Three nodes that form a mesh without a database."""
 
 import json
+import re
 import urllib.request
 
 import pytest
@@ -18,6 +19,15 @@ def call(node, route, body=None):
     data = body and json.dumps(body).encode()
     with urllib.request.urlopen(f"{node.url}/api/v1/ephemeral/{route}", data, TIMEOUT_S) as response:
         return json.load(response)
+
+
+def metric(url, name, key=None):
+    """The sum over its labels."""
+    request = urllib.request.Request(f"{url}/metrics/prometheus", headers={"authorization": f"Bearer {key}"} if key else {})
+    with urllib.request.urlopen(request, timeout=TIMEOUT_S) as response:
+        values = re.findall(rf"(?m)^{name}(?:{{.*}})? (\S+)$", response.read().decode())
+    assert values, name
+    return sum(map(float, values))
 
 
 def is_meshed(get, ids):

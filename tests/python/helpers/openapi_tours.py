@@ -70,6 +70,7 @@ def ephemeral_queues(api):
             reply.result()
     api.post("ephemeral/request", call | {"deadline": 1}, status=504)
     api.post("ephemeral/requests", {"requests": [{"id": 1, "queue": "squares", "payload": 7, "timeout": 1}]})
+    api.post("ephemeral/serve", {"pop": {"queue": "squares", "autoAck": True}})
 
 
 def ephemeral_queues_without_a_member(api):

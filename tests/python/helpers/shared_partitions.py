@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from conftest import eventually
 from job_site import Jobs, names
-from mesh_nodes import IDS, PATIENT, is_connected
+from mesh_nodes import IDS, PATIENT, is_connected, metric
 
 from perf.lib.harness.broker import mesh_settings
 
@@ -37,7 +37,8 @@ def compete(brokers, request, total):
 
 def push_for_offset(jobs, name):
     [result] = jobs.ok("POST", "push", {"items": jobs.items(name)})
-    assert result["status"] == "queued"
+    # A broker repeats a push whose home is silent for a moment, as on a busy machine. The repeat may find the first attempt.
+    assert result["status"] == "queued" or (result["status"] == "duplicate" and metric(jobs.url, "queen_durable_repeated_total"))
     return result["offset"], name
 
 

@@ -41,6 +41,7 @@ const BYTES_MAX: usize = PART_BYTES * 3 / 4;
 pub(super) struct OpenBatch(Cell<Option<Rc<Batch>>>);
 
 struct Batch {
+    tenant: TenantId,
     request: RefCell<Request>,
     /// Calls and replies are apart, so that no worker waits for calls that are deferred.
     is_of_calls: bool,
@@ -69,7 +70,7 @@ impl Batch {
     }
 
     fn has_room(&self, tenant: TenantId, is_call: bool, bytes: usize) -> bool {
-        (self.request.borrow().tenant, self.is_of_calls) == (tenant, is_call)
+        (self.tenant, self.is_of_calls) == (tenant, is_call)
             && self
                 .with_pushes(|pushes| pushes.pushes() < coop::BUDGET_UNITS / 2 && pushes.bytes() + bytes <= BYTES_MAX)
     }
@@ -137,7 +138,7 @@ impl Peers {
         }
         let (callers, sent, outcomes, is_given_up, wakers) = Default::default();
         let request = RefCell::new(convert::request(tenant, Ask::Batch(peer::Batch::default())));
-        let batch = Rc::new(Batch { request, is_of_calls, callers, sent, outcomes, is_given_up, wakers });
+        let batch = Rc::new(Batch { tenant, request, is_of_calls, callers, sent, outcomes, is_given_up, wakers });
         let (peers, link, own) = (Rc::clone(self), Rc::clone(link), Rc::clone(&batch));
         rt::spawn_local(async move {
             let sent = own.sent.take().or_else(|| {
@@ -176,14 +177,14 @@ impl Peers {
         if matches!(&answer, Some(Ok(Answer::Batched(rejected))) if rejected.is_empty()) {
             return Vec::new();
         }
-        let (tenant, pushes) = (batch.request.borrow().tenant, batch.with_pushes(|pushes| pushes.clone()));
+        let pushes = batch.with_pushes(|pushes| pushes.clone());
         let resume = |(index, push): (u16, BatchedPush<'_>)| {
             let own = match &answer {
                 Some(Ok(Answer::Batched(rejected))) => Some(Ok(rejected.iter().find(|it| it.0 == index)?.1.clone())),
                 of_all => of_all.clone(),
             };
             coop::spend(1);
-            let resumed = RoutedRequest::resume(self, tenant, push.into(), began_ms, own);
+            let resumed = RoutedRequest::resume(self, batch.tenant, push.into(), began_ms, own);
             Some((index, resumed.unwrap_or_else(|error| Operation::Ended(Some(Outcome::Refused(error))))))
         };
         (0..).zip(pushes.iter()).filter_map(resume).collect()

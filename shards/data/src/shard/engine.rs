@@ -233,7 +233,9 @@ impl Shard {
         let passed = self.engine_now().pass_calls(now_ms, (pop, IMMEDIATE), DEFAULT_PARTITION, calls, sink);
         self.timers.rearm(self);
         let ImmediateDelivery { messages, large, .. } = (passed > 0).then(|| self.outlet.immediate().take())?;
-        Some((passed, large.map_or_else(|| Messages::charged(messages, &self.node.unsent), |popped| popped.messages)?))
+        let messages =
+            large.map_or_else(|| Messages::charged(messages, &self.node.unsent), |popped| popped.messages)?;
+        Some((passed, messages.counted(passed)))
     }
 
     /// Removes a waiter whose client has disconnected.

@@ -180,6 +180,7 @@ impl Shard {
             held_pushes: held_pushes::HeldPushes::default(),
             node,
         };
+        shard.engine.borrow_mut().gather_calls();
         shard.engine.borrow_mut().set_meter_limit(shard.node.config.metrics_names_max);
         (Rc::new(shard), init.declared)
     }

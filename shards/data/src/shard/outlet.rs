@@ -143,7 +143,7 @@ impl Sink for &ResponseSink {
         }
         let mut messages = Vec::with_capacity(bytes);
         self.render(&delivery, &mut messages);
-        let messages = Messages::charged(messages, &self.node.unsent);
+        let messages = Messages::charged(messages, &self.node.unsent).map(|it| it.counted(delivery.messages().len()));
         self.give(waiter, WaitResult::Popped(PopResult { messages, claim: delivery.take_claim() }));
     }
 

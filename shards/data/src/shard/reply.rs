@@ -27,6 +27,8 @@ pub struct Messages {
     /// In place of `json`. The engine cannot pause, so the receiver encodes a large delivery.
     unencoded: Option<Box<Unencoded>>,
     pub(crate) charge: Option<Charge>,
+    /// Their number. Another node does not say it.
+    pub(crate) count: Option<u32>,
 }
 
 #[derive(Debug)]
@@ -40,7 +42,7 @@ impl Messages {
     /// room.
     pub(crate) fn charged(json: Vec<u8>, unsent: &UnsentBudget) -> Option<Self> {
         let charge = if json.len() > UNCHARGED_MAX_BYTES { Some(unsent.charge(json.len())?) } else { None };
-        Some(Self { json, unencoded: None, charge })
+        Some(Self { json, unencoded: None, charge, count: None })
     }
 
     /// The same for a delivery that is encoded later, to about `bytes`.
@@ -52,7 +54,11 @@ impl Messages {
     ) -> Option<Self> {
         let charge = Some(unsent.charge(bytes)?);
         let unencoded = Some(Box::new(Unencoded { delivery: delivery.detach(), id_prefix: Arc::clone(id_prefix) }));
-        Some(Self { json: Vec::new(), unencoded, charge })
+        Some(Self { json: Vec::new(), unencoded, charge, count: Some(delivery.messages().len() as u32) })
+    }
+
+    pub(super) fn counted(self, count: usize) -> Self {
+        Self { count: Some(count as u32), ..self }
     }
 
     /// About the size of their JSON.

@@ -340,6 +340,11 @@ pub const ROUTES: &[Route] = routes! {
         let pop = |client| json!({ "pop": { "queue": "exchanged", "group": format!("g{client}"), "autoAck": true } });
         [each("POST", move |client| ("ephemeral/exchange".to_owned(), pop(client))).at_least(4 * MB)]
     };
+    "serve" site => {
+        ephemeral_message(site, "served");
+        let pop = |client| json!({ "pop": { "queue": "served", "group": format!("g{client}"), "autoAck": true } });
+        [each("POST", move |client| ("ephemeral/serve".to_owned(), pop(client))).at_least(4 * MB)]
+    };
     "ack" => [post("ephemeral/ack", json!({ "queue": "e", "acks": vec![json!({ "id": noise(100) }); 1000] }))];
     // Nobody replies.
     "request" => [post("ephemeral/request", json!({ "queue": "asked", "payload": noise(20_000), "timeout": 100 })).or(504)];

@@ -142,7 +142,7 @@ impl ExchangeResult {
     }
 
     /// About the [work](queen_coop) of rendering it.
-    pub(crate) fn units(&self) -> usize {
+    pub(super) fn units(&self) -> usize {
         self.acks.iter().chain(self.pushes.iter().flatten()).chain(&self.pop).map(Outcome::units).sum()
     }
 

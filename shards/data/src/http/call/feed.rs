@@ -40,6 +40,16 @@ pub(crate) enum FeedItem {
     Popped(Outcome),
 }
 
+impl FeedItem {
+    /// About the [work](queen_coop) of its line.
+    pub(crate) fn units(&self) -> usize {
+        match self {
+            Self::Writes(result) => result.units(),
+            Self::Popped(outcome) => 2 * outcome.units(),
+        }
+    }
+}
+
 impl Feed {
     pub(crate) fn pop(&self) -> Option<&PopAsk> {
         self.pop.as_ref()
@@ -87,8 +97,8 @@ impl Feed {
     }
 
     /// Counts a delivery. A client quota is charged when the response ends, so that has to be now.
-    pub(crate) fn note_delivery(&mut self, messages: usize) {
-        self.credit = self.credit.saturating_sub(messages as u32);
+    pub(crate) fn note_delivery(&mut self, messages: u32) {
+        self.credit = self.credit.saturating_sub(messages);
         if self.pop.as_ref().is_some_and(|pop| pop.bytes_max.is_some()) {
             self.stop();
         }
@@ -97,6 +107,11 @@ impl Feed {
     /// Whether the acks and pushes of the current request are done.
     pub(crate) fn may_pass_on(&self) -> bool {
         self.writes.is_none()
+    }
+
+    /// Whether the response has no more lines.
+    pub(crate) fn is_done(&self) -> bool {
+        self.writes.is_none() && self.popping.is_none() && self.credit == 0
     }
 
     /// Ready with `None` when the response has no more lines. `start` starts a pop.

@@ -66,7 +66,7 @@ impl ReplyLines {
     }
 
     /// Writes a piece with one item of a feed, and keeps the claim on its messages. Returns their number.
-    pub(crate) fn write_item(&mut self, edge: &Edge, item: FeedItem, out: &mut ResponseBuffer) -> usize {
+    pub(crate) fn write_item(&mut self, edge: &Edge, item: FeedItem, out: &mut ResponseBuffer) -> u32 {
         let mut count = 0;
         match item {
             FeedItem::Writes(mut result) => {
@@ -74,13 +74,14 @@ impl ReplyLines {
                 self.write_piece(edge, None, false, out, |body| append_as_line(body, |body| results.render(body)));
             }
             FeedItem::Popped(Outcome::Popped(mut messages, claimed)) => {
-                let json = messages.take_json();
+                let (json, known) = (messages.take_json(), messages.count);
                 self.write_piece(edge, None, false, out, |body| {
                     append_as_line(body, |body| {
                         body.extend_from_slice(b"{\"messages\":");
                         let start = body.len();
                         Value::new(body).list(&json);
-                        count = count_elements(&body[start..]).unwrap_or(usize::MAX);
+                        count =
+                            known.unwrap_or_else(|| count_elements(&body[start..]).map_or(u32::MAX, |it| it as u32));
                         body.push(b'}');
                     });
                 });

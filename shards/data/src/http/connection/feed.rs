@@ -23,25 +23,16 @@ impl Connection {
         let mut kept = self.client.feed.take().expect("the handler has left it there");
         // Without chunks, only closing the connection ends a response that has begun.
         let (feed, mut lines) = (&mut kept.feed, ReplyLines::new(pending.frame.clone(), !pending.frame.http10));
+        if feed.is_ping() {
+            poll_fn(|cx| Poll::Ready(self.send_held_back(cx))).await?;
+            poll_fn(|cx| self.poll_flush(cx)).await?;
+        }
         let mut delivered_bytes = 0;
-        let written = self.write_items(feed, &mut lines, &mut delivered_bytes).await;
+        let passes_on = self.write_items(feed, &mut lines, &mut delivered_bytes).await;
         if let Some((guard, _)) = self.client.take_pending(&self.edge) {
             guard.count_response(delivered_bytes, &self.edge);
         }
-        written?;
-        let passes_on = self.may_pass_on(&lines);
-        let (open, edge) = (passes_on.then(|| feed.credit() as usize), self.edge.clone());
-        let is_held = passes_on && !feed.is_ping() && self.held_back.len() < Buffers::BYTES_MAX / 2;
-        let end = |this: &mut Self, out: &mut ResponseBuffer| {
-            lines.write_piece(&edge, open, true, out, |_| {});
-            if is_held {
-                this.held_back.extend_from_slice(out.bytes());
-                out.clear();
-            }
-        };
-        let mut end = Some(end);
-        poll_fn(|cx| Poll::Ready(self.with_out(cx, end.take().expect("it is written once")))).await?;
-        self.client.feed.set(passes_on.then_some(kept));
+        self.client.feed.set(passes_on?.then_some(kept));
         let now = Instant::now();
         self.edge.metrics.observe_request(pending.frame.route as usize, now - pending.frame.started);
         self.timing.responded(&self.edge, pending, now, 0);
@@ -52,6 +43,10 @@ impl Connection {
     /// Something else comes before the next `serve`, so neither the pop nor the end of the last response can wait for that.
     pub(super) fn pause_feed(&mut self, cx: &mut Context<'_>) -> Result<(), Abort> {
         self.client.feed.pause();
+        self.send_held_back(cx)
+    }
+
+    fn send_held_back(&mut self, cx: &mut Context<'_>) -> Result<(), Abort> {
         let held_back = std::mem::take(&mut self.held_back);
         if held_back.is_empty() { Ok(()) } else { self.with_out(cx, |_, out| out.append_raw(&held_back)) }
     }
@@ -60,24 +55,24 @@ impl Connection {
         lines.is_pipelined() && lines.keeps_alive() && self.input.has_next_request()
     }
 
+    /// Returns whether the feed passes on to the next request.
     async fn write_items(
         &mut self,
         feed: &mut Feed,
         lines: &mut ReplyLines,
         delivered_bytes: &mut usize,
-    ) -> Result<(), Abort> {
-        while let Some(item) = poll_fn(|cx| self.poll_feed(cx, feed, lines)).await? {
-            let Some(item) = self.unless_withheld(item, feed) else { continue };
-            let (units, is_delivery) = match &item {
-                FeedItem::Writes(result) => (result.units(), false),
-                FeedItem::Popped(outcome) => (2 * outcome.units(), true),
-            };
+    ) -> Result<bool, Abort> {
+        loop {
+            let item = poll_fn(|cx| self.poll_feed(cx, feed, lines)).await?;
+            let is_last = item.is_none();
+            let item = item.and_then(|item| self.unless_withheld(item, feed));
+            let (units, mut passes_on) = (item.as_ref().map_or(0, FeedItem::units), None);
             let mut write = Some(|this: &mut Self, out: &mut ResponseBuffer| {
-                let messages = lines.write_item(&this.edge, item, out);
-                if is_delivery {
+                if let Some(messages @ 1..) = item.map(|item| lines.write_item(&this.edge, item, out)) {
                     feed.note_delivery(messages);
                     *delivered_bytes += out.bytes().len();
                 }
+                passes_on = (is_last || feed.is_done()).then(|| this.write_end(feed, lines, out));
             });
             let mut write = || write.take().expect("it is written once");
             if units > rt::budget_units() {
@@ -85,12 +80,25 @@ impl Connection {
             } else {
                 poll_fn(|cx| Poll::Ready(self.with_out(cx, write()))).await?;
             }
+            if let Some(passes_on) = passes_on {
+                return Ok(passes_on);
+            }
             poll_fn(|cx| self.poll_flush(cx)).await?;
             self.timer.activity = Activity::Serving;
             queen_coop::spend(units);
             rt::yield_if_spent().await;
         }
-        Ok(())
+    }
+
+    fn write_end(&mut self, feed: &Feed, lines: &mut ReplyLines, out: &mut ResponseBuffer) -> bool {
+        let passes_on = self.may_pass_on(lines);
+        let is_held = passes_on && out.is_empty() && self.held_back.len() < Buffers::BYTES_MAX / 2;
+        lines.write_piece(&self.edge, passes_on.then(|| feed.credit() as usize), true, out, |_| {});
+        if is_held {
+            self.held_back.extend_from_slice(out.bytes());
+            out.clear();
+        }
+        passes_on
     }
 
     /// Messages go to another worker if this one has left or has lost its right.

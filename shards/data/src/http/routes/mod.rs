@@ -178,7 +178,7 @@ fn captures<'p>(pattern: &str, path: &'p str) -> Option<[Option<&'p str>; 3]> {
 
 #[cfg(test)]
 mod tests {
-    use queen_wire::peer::{Ack, Ask, Pop, Push, RequestReply};
+    use queen_wire::peer::{Ack, Ask, Batch, Pop, Push, RequestReply};
 
     use super::*;
     use crate::peers::access_to;
@@ -198,6 +198,8 @@ mod tests {
             (Ask::Queues { after: None, limit: 1 }, Route::Queues),
             (Ask::Push(Push::default()), Route::Push),
             (Ask::Pop(Pop::default()), Route::Pop),
+            (Ask::Look(Pop::default()), Route::Pop),
+            (Ask::Batch(Batch::default()), Route::Push),
             (Ask::Ack(Ack::default()), Route::Ack),
             (Ask::Request(RequestReply::default()), Route::Request),
         ] {

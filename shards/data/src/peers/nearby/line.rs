@@ -173,7 +173,7 @@ impl Line {
         taken
     }
 
-    /// Gives a pop the first calls. If the engine does not let them pass, they go to the owner, which knows what to tell their callers.
+    /// Gives a ready pop its share of the calls. If the engine does not let them pass, they go to the owner, which knows what to tell their callers.
     pub(super) fn pass(self: &Rc<Self>, peers: &Rc<Peers>, pop: &PopAsk) -> Option<Outcome> {
         let (now, mut bytes) = (rt::poll_started(), 0);
         let is_alive = |call: &HeldCall| match call.origin {
@@ -188,7 +188,8 @@ impl Line {
             bytes += call.memory_bytes();
             is_alive(call) && bytes <= 4 * coop::STEP_BYTES
         };
-        let count = calls.iter().take(pop.batch.max(1) as usize).take_while(fits).count();
+        let share = calls.len().div_ceil(self.ready.borrow().len()).min(pop.batch.max(1) as usize);
+        let count = calls.iter().take(share).take_while(fits).count();
         let passed = (count > 0)
             .then(|| peers.pass_calls_here(&pop.as_pop(), calls.iter().take(count).map(|call| call.passed_at(now))))?;
         drop(calls);

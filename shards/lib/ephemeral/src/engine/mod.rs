@@ -150,6 +150,8 @@ pub struct Engine {
     remains: remains::Remains,
     /// The partitions that had messages for more parked pops than one call serves.
     unserved: Vec<time::ServeTarget>,
+    /// See [`Engine::gather_calls`].
+    gathers_calls: bool,
     now_ms: Millis,
     /// The same, as precisely as the caller has said.
     now_us: u64,
@@ -208,6 +210,7 @@ impl Engine {
             metered: MeteredQueues::default(),
             remains: remains::Remains::default(),
             unserved: Vec::new(),
+            gathers_calls: false,
             now_ms: 0,
             now_us: 0,
             sequences: Sequences::new(),

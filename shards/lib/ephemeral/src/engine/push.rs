@@ -136,7 +136,9 @@ impl Engine {
             let place = place.unwrap_or_else(|| self.create_partition(queue, partition));
             self.append(queue, place, kept, plan.bytes, payloads.skip(plan.skipped as usize), source);
             self.refresh(queue, place);
-            self.serve_all(queue, place, sink);
+            if !(matches!(source, Source::Request(_)) && self.serves_later(queue, place)) {
+                self.serve_all(queue, place, sink);
+            }
         }
         self.mark_used(queue);
         Ok(())

@@ -124,6 +124,27 @@ impl Engine {
         self.update_idle(waiter.queue);
     }
 
+    /// From now on, the last pop that waits at a queue gets a call only at the next [`Engine::advance`], which is due at once. So it
+    /// gets the calls of a batch together, although they are pushed one by one.
+    pub const fn gather_calls(&mut self) {
+        self.gathers_calls = true;
+    }
+
+    /// Whether that applies to a call that was just appended. It does for one queue at a time.
+    pub(super) fn serves_later(&mut self, queue: u32, place: u32) -> bool {
+        let record = &self.queues[queue];
+        let Some(group) = record.group_slots().next().filter(|_| self.gathers_calls && record.parked == 1) else {
+            return false;
+        };
+        let (first, target) = (record.group(group).waiters.head, (queue, place, group));
+        let has_room = first != NONE
+            && u64::from(self.waiters.get(first).batch) > record.contents().partition(place).available(group);
+        if has_room && self.unserved.is_empty() && record.part().is_none() {
+            self.unserved.push(target);
+        }
+        has_room && self.unserved == [target]
+    }
+
     /// Serves the pops of all groups, after messages may have become available in a partition.
     pub(super) fn serve_all<S: Sink>(&mut self, queue: u32, place: u32, sink: &mut S) {
         if self.queues[queue].parked == 0 {

@@ -12,7 +12,7 @@ use super::{
 use crate::mesh::{HandshakeError, Listener, ListenerStep, Nonce, PeerIdentity, Secret};
 
 /// The largest answer that is accepted even if the send queue is full, in payload bytes. There are at most as many of
-/// them as requests.
+/// them as requests. The answer to a batch is always accepted: a refusal in its place would deny the pushes that were made.
 const SMALL_ANSWER_BYTES: usize = 2 << 10;
 
 /// The end that answers requests. `C` is a claim on messages that were delivered.
@@ -265,7 +265,7 @@ impl<C> Accepted<C> {
         let payload_bytes = frame.1.len();
         if payload_bytes > self.link.limits.message_bytes_max {
             Err(AnswerError::TooLarge)
-        } else if payload_bytes > SMALL_ANSWER_BYTES && self.link.is_full() {
+        } else if payload_bytes > SMALL_ANSWER_BYTES && self.link.is_full() && !matches!(answer, Answer::Batched(_)) {
             Err(AnswerError::Full)
         } else {
             Ok(frame)

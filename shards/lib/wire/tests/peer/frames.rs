@@ -5,12 +5,12 @@ use queen_wire::{
     mesh::SERVER_ID_BYTES_MAX,
     name::NAME_BYTES_MAX,
     peer::{
-        Ack, AckStatus, Answer, Ask, CHUNK_BYTES_MAX, Chunk, DeclarationState, FieldError, Frame, MESSAGE_ID_BYTES_MAX,
-        OPTIONS_BYTES_MAX, Purpose, Push, REFUSAL_BYTES_MAX, Refusal,
+        Ack, AckStatus, Answer, Ask, BATCH_PUSHES_MAX, BatchedPush, CHUNK_BYTES_MAX, Chunk, DeclarationState,
+        FieldError, Frame, MESSAGE_ID_BYTES_MAX, OPTIONS_BYTES_MAX, Purpose, Push, REFUSAL_BYTES_MAX, Refusal,
     },
 };
 
-use crate::samples::{declaration, frames, pop, request, text};
+use crate::samples::{batch, batched_pushes, declaration, frames, pop, request, text};
 
 fn render(ask: Ask) -> Result<(u8, Vec<u8>), FieldError> {
     Frame::Request { id: 1, waits: ask.waits(), is_typed: true, request: request(ask) }.render()
@@ -57,7 +57,7 @@ fn bytes_after_the_last_field_are_ignored() {
     for mut frame in frames() {
         // A pop's last field is only sent under a quota.
         if let Frame::Request { request, .. } = &mut frame
-            && let Ask::Pop(pop) = &mut request.ask
+            && let Ask::Pop(pop) | Ask::Look(pop) = &mut request.ask
         {
             pop.bytes_max = std::num::NonZeroU32::new(1000);
         }
@@ -162,4 +162,14 @@ fn the_message_of_a_refusal_is_truncated_between_characters() {
     let (tag, payload) = Frame::Answer { id: 1, answer: refusal(message) }.render().expect("a frame");
     let answer = refusal("é".repeat(REFUSAL_BYTES_MAX / 2));
     assert_eq!(Frame::parse(tag, &payload), Ok(Some(Frame::Answer { id: 1, answer })));
+}
+
+#[test]
+fn a_batch_gives_its_pushes_back_and_takes_no_more_than_a_peer_reads() {
+    let (mut batch, [push, ..]) = (batch(), batched_pushes());
+    let long = "q".repeat(100_000);
+    assert_eq!(batch.add(&BatchedPush { queue: &long, ..push }), Err(FieldError::TooLong));
+    assert!(batch.iter().eq(batched_pushes()));
+    while batch.add(&push).is_ok() {}
+    assert_eq!(batch.pushes(), BATCH_PUSHES_MAX);
 }

@@ -1,9 +1,9 @@
 //! Samples of all frames, requests and answers.
 
-use queen_ids::{QueueKey, TenantId};
+use queen_ids::{CallTerms, QueueKey, TenantId};
 use queen_wire::peer::{
-    Ack, AckOutcome, AckStatus, Answer, Ask, Chunk, Declaration, DeclarationState, DepthShare, Frame, Pop, Purpose,
-    Push, QueueLimits, QueueShare, Refusal, Request, RequestReply,
+    Ack, AckOutcome, AckStatus, Answer, Ask, Batch, BatchedPush, Chunk, Declaration, DeclarationState, DepthShare,
+    Frame, Pop, Purpose, Push, QueueLimits, QueueShare, Refusal, Request, RequestReply,
 };
 
 pub fn text(text: &str) -> String {
@@ -35,6 +35,21 @@ pub fn declaration(queue: &str, state: DeclarationState) -> Declaration {
     Declaration { key, updated_at_ms: 1_764_478_000_000, origin: text("node-1"), state }
 }
 
+pub fn batched_pushes() -> [BatchedPush<'static>; 3] {
+    let purpose = Purpose::Call(CallTerms { id: 7, wait_ms: 300, has_deadline: true, fails_fast: false });
+    let call = BatchedPush { queue: "é", partition: "p", payload: Some(b"1"), reply_to: Some("_inbox.a"), purpose };
+    let reply = BatchedPush { queue: "_inbox.a", reply_to: None, purpose: Purpose::Plain, ..call };
+    [call, reply, BatchedPush { payload: None, reply_to: Some(""), ..reply }]
+}
+
+pub fn batch() -> Batch {
+    let mut batch = Batch::default();
+    for (index, push) in (0..).zip(batched_pushes()) {
+        assert_eq!(batch.add(&push), Ok(index));
+    }
+    batch
+}
+
 pub fn asks() -> Vec<Ask> {
     let declared = DeclarationState::Declared(text(r#"{"maxLength":5}"#));
     vec![
@@ -55,6 +70,8 @@ pub fn asks() -> Vec<Ask> {
             purpose: Purpose::Plain,
         }),
         pop(30_000).ask,
+        Ask::Batch(batch()),
+        Ask::Look(Pop { queue: text("q"), wait_ms: u64::MAX, ..Pop::default() }),
         Ask::Pop(Pop {
             queue: text("q"),
             partition: Some(text("p")),
@@ -123,6 +140,11 @@ pub fn answers() -> Vec<Answer> {
             detail: String::new(),
         }),
         Answer::Moved { owner: text("node-2") },
+        Answer::Batched(Vec::new()),
+        Answer::Batched(vec![
+            (0, Answer::Refused(Refusal::unsupported())),
+            (2, Answer::Moved { owner: text("node-2") }),
+        ]),
         Answer::Cancelled,
         Answer::Dropped { existed: true, messages: 12 },
         Answer::Declared { applied: false },
@@ -180,6 +202,7 @@ pub fn frames() -> Vec<Frame> {
         Frame::Settled { id: 2 },
         Frame::Requeue { id: 3 },
         Frame::Credit { requests: u32::MAX },
+        Frame::Shortcuts,
     ];
     requests.chain(answers).chain(numbers).collect()
 }

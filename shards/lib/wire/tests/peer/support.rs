@@ -127,7 +127,7 @@ impl RawDialer {
         let seals = step.proven.seals.expect("keys");
         framing.trust(Some(seals.back.clone()));
         let mut peer = Self { accepted, seals, framing };
-        assert!(matches!(peer.received()[..], [Frame::Credit { .. }]));
+        assert!(matches!(peer.received()[..], [Frame::Shortcuts, Frame::Credit { .. }]));
         peer
     }
 

@@ -3,6 +3,7 @@
 mod handover;
 mod meters;
 mod parts;
+mod pass;
 mod steps;
 mod tenants;
 
