@@ -6,7 +6,6 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"io"
 	"slices"
 	"strconv"
 	"time"
@@ -221,7 +220,7 @@ func (ch *channel) refuse(calls []*pendingCall, err error) {
 func (ch *channel) readUntilClosed() {
 	buffer := make([]byte, 0, readBytes)
 	for isClosed := false; !isClosed; {
-		isLast, refusal, err := ch.readResponse(buffer)
+		isLast, refusal, err := ch.readLines(ch.pool.brokers, buffer, ch.onLines)
 		ch.pool.mu.Lock()
 		if err != nil {
 			ch.close(ch.address.failure(context.Background(), err, true), nil)
@@ -233,40 +232,10 @@ func (ch *channel) readUntilClosed() {
 	}
 }
 
-// readResponse runs without the lock, and passes on whole lines as they arrive.
-func (ch *channel) readResponse(buffer []byte) (isLast bool, refusal, err error) {
-	response, err := ch.readHead()
-	if err != nil {
-		return false, nil, err
-	}
-	if response.StatusCode != 200 {
-		body, err := readBody(response)
-		return response.Close, or(ch.pool.brokers.heard(ch.address, response, body), unexpected(body)), err
-	}
-	_ = ch.pool.brokers.heard(ch.address, response, nil) // It returns no error for the status 200.
-	for err == nil {
-		if len(buffer) >= responseBytesMax {
-			return false, nil, errTooLarge()
-		}
-		buffer = slices.Grow(buffer, readBytes/2)
-		held, count := len(buffer), 0
-		count, err = response.Body.Read(buffer[held:cap(buffer)])
-		buffer = buffer[:held+count]
-		ch.address.reads.Add(1)
-		if end := held + bytes.LastIndexByte(buffer[held:], '\n') + 1; end > held {
-			ch.pool.mu.Lock()
-			ch.onLines(buffer[:end])
-			ch.pool.mu.Unlock()
-			buffer = append(reuse(buffer), buffer[end:]...)
-		}
-	}
-	if err == io.EOF {
-		err = nil
-	}
-	return response.Close, nil, err
-}
-
+// onLines begins without the lock.
 func (ch *channel) onLines(text []byte) {
+	ch.pool.mu.Lock()
+	defer ch.pool.mu.Unlock()
 	replies := 0
 	for len(text) > 0 {
 		var line []byte

@@ -18,7 +18,7 @@ func FuzzSplitAgreesWithTheStandardLibrary(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text []byte) {
 		// These must survive anything.
 		parseReply(text)
-		parseExchange(text, time.Time{})
+		new(exchanged).parse(text, time.Time{})
 
 		members, elements := map[string]json.RawMessage{}, []json.RawMessage{}
 		isSplit := split(text, func(name, value []byte) {

@@ -4,11 +4,13 @@ package queen
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"io"
 	"math"
 	"net"
 	"net/http"
+	"slices"
 	"strconv"
 	"time"
 )
@@ -89,6 +91,37 @@ func (l *link) ask(ctx context.Context, requests []byte) (response *http.Respons
 		return nil, nil, l.address.failure(ctx, err, true)
 	}
 	return response, body, nil
+}
+
+// readLines reads a response, and passes on whole lines as they arrive.
+func (l *link) readLines(b *brokers, buffer []byte, onLines func([]byte)) (isLast bool, refusal, err error) {
+	response, err := l.readHead()
+	if err != nil {
+		return false, nil, err
+	}
+	if response.StatusCode != 200 {
+		body, err := readBody(response)
+		return response.Close, or(b.heard(l.address, response, body), unexpected(body)), err
+	}
+	_ = b.heard(l.address, response, nil) // It returns no error for the status 200.
+	for err == nil {
+		if len(buffer) >= responseBytesMax {
+			return false, nil, errTooLarge()
+		}
+		buffer = slices.Grow(buffer, readBytes/2)
+		held, count := len(buffer), 0
+		count, err = response.Body.Read(buffer[held:cap(buffer)])
+		buffer = buffer[:held+count]
+		l.address.reads.Add(1)
+		if end := held + bytes.LastIndexByte(buffer[held:], '\n') + 1; end > held {
+			onLines(buffer[:end])
+			buffer = append(reuse(buffer), buffer[end:]...)
+		}
+	}
+	if err == io.EOF {
+		err = nil
+	}
+	return response.Close, nil, err
 }
 
 // heldLink is the link that one goroutine keeps for its requests, which all have the same context.

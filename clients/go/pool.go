@@ -192,7 +192,11 @@ func (p *pool) connectSoon() {
 }
 
 func (p *pool) connect(a *address, mayPipeline bool) {
-	l, err := p.dial(a, mayPipeline)
+	probe := ""
+	if mayPipeline {
+		probe = emptyBatch
+	}
+	l, err := p.brokers.dial(p.brokers.life, a, callsRoute, probe)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.isConnecting = false
@@ -219,10 +223,9 @@ func (p *pool) connect(a *address, mayPipeline bool) {
 	p.flushSoon()
 }
 
-// dial returns no link if it was to pipeline, and the broker does not see a request that is sent behind another.
-func (p *pool) dial(a *address, mustPipeline bool) (*link, error) {
-	b := p.brokers
-	ctx, abort := context.WithCancelCause(b.life)
+// dial sends the body `probe` twice, unless it is empty. It returns no link if the broker does not see the second behind the first.
+func (b *brokers) dial(ctx context.Context, a *address, route, probe string) (*link, error) {
+	ctx, abort := context.WithCancelCause(ctx)
 	defer abort(nil)
 	if err := b.token.replace(ctx, ""); err != nil {
 		return nil, err
@@ -233,12 +236,12 @@ func (p *pool) dial(a *address, mustPipeline bool) (*link, error) {
 	}
 	defer b.removeWait(w)
 	l, err := dialLink(ctx, a)
-	if err != nil || !mustPipeline {
+	if err != nil || probe == "" {
 		return l, err
 	}
 	defer time.AfterFunc(a.connectMax, func() { abort(errSilent(a)) }).Stop()
 	stop := context.AfterFunc(ctx, l.close)
-	response, body, err := l.ask(ctx, bytes.Repeat(l.appendPost(nil, callsRoute, b.token.get(), []byte(emptyBatch)), 2))
+	response, body, err := l.ask(ctx, bytes.Repeat(l.appendPost(nil, route, b.token.get(), []byte(probe)), 2))
 	if err == nil {
 		err = b.heard(a, response, body)
 	}

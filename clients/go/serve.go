@@ -1,5 +1,5 @@
 // The worker's side of request and reply. Each `exchange` sends the replies of quick handlers and pops the next requests.
-// Other replies go out on another connection.
+// Other replies go out on another connection. Where it can, a worker uses a stream instead.
 
 package queen
 
@@ -65,10 +65,15 @@ type server struct {
 	held        heldLink
 	body        []byte
 	holdTimer   *time.Timer
+	// The broker that gets no stream for now.
+	pausedAt    *address
+	pausedUntil time.Time
 
 	mu       sync.Mutex
 	progress sync.Cond
 	replies  [][]byte
+	// Set while a stream takes the replies.
+	stream *stream
 	// Requests wait better in their queue, where other workers can take them and the broker sees an overload.
 	unstarted []*Request
 	arrived   time.Time
@@ -86,6 +91,9 @@ func (s *server) serve(run, stop context.Context) (err error) {
 	defer s.holdTimer.Stop()
 	defer s.held.close()
 	for hasFailed := false; err == nil; {
+		if !hasFailed {
+			s.tryStream(stop)
+		}
 		replies, room := s.awaitRoom(stop)
 		if room == 0 {
 			break
@@ -114,7 +122,7 @@ func (s *server) awaitRoom(stop context.Context) (replies [][]byte, room int) {
 	}
 	if s.isHolding && stop.Err() == nil {
 		s.isHolding = false
-		replies = s.takeReplies()
+		replies = s.takeReplies(repliesBytesMax)
 		s.sendSoon()
 		return replies, s.batchMax
 	}
@@ -136,11 +144,20 @@ func (s *server) endHold() {
 	}
 }
 
+// encodeExchange returns a body that is valid until the next one. It has no pop if `batch` is 0.
+func (s *server) encodeExchange(replies [][]byte, batch int) []byte {
+	body := append(appendList(append(reuse(s.body), `{"pushes":[`...), replies), ']')
+	if batch > 0 {
+		body = append(append(body, `,"pop":{`...), s.popMembers...)
+		body = append(strconv.AppendInt(append(body, `,"batch":`...), int64(batch), 10), '}')
+	}
+	s.body = append(body, '}')
+	return s.body
+}
+
 func (s *server) exchange(stop context.Context, replies [][]byte, room int) error {
-	body := appendList(append(reuse(s.body), `{"pushes":[`...), replies)
-	body = append(append(body, `],"pop":{`...), s.popMembers...)
-	s.body = append(strconv.AppendInt(append(body, `,"batch":`...), int64(room), 10), "}}"...)
-	response, err := s.do(s.run, request{target: exchangeRoute, body: s.body, wait: popWait, stop: stop.Done(), isMovable: true, held: &s.held})
+	body := s.encodeExchange(replies, room)
+	response, err := s.do(s.run, request{target: exchangeRoute, body: body, wait: popWait, stop: stop.Done(), isMovable: true, held: &s.held})
 	switch {
 	case err == nil:
 		return s.onResponse(response)
@@ -153,29 +170,56 @@ func (s *server) exchange(stop context.Context, replies [][]byte, room int) erro
 
 // onResponse starts the handlers, and returns the pop's error.
 func (s *server) onResponse(body []byte) error {
-	arrived := time.Now()
-	requests, failures, popError := parseExchange(body, arrived)
+	arrived, it := time.Now(), exchanged{}
+	it.parse(body, arrived)
+	s.logFailures(it.failures)
+	s.mu.Lock()
+	s.start(it.requests, arrived)
+	s.mu.Unlock()
+	if it.popError != nil && hasStatus(it.popError, 503) {
+		s.blame(s.current.Load(), it.popError)
+	}
+	return it.popError
+}
+
+func (s *server) logFailures(failures []error) {
 	for _, failure := range failures {
 		s.log.Warn("a reply has failed", "queue", s.queue, "error", failure)
 	}
-	if len(requests) > 0 {
-		s.mu.Lock()
-		if s.isHolding = s.isQuick && s.running == 0 && !s.isSending; s.isHolding {
-			s.holdTimer.Reset(holdMax)
-		}
-		s.running, s.lastBatch = s.running+len(requests), len(requests)
-		s.unstarted, s.arrived = requests, arrived
-		s.keepSpare()
-		s.mu.Unlock()
-	}
-	if popError != nil && hasStatus(popError, 503) {
-		s.blame(s.current.Load(), popError)
-	}
-	return popError
 }
 
-// parseExchange returns the popped requests, the errors of replies, and that of the pop.
-func parseExchange(body []byte, arrived time.Time) (requests []*Request, failures []error, popError error) {
+// start needs the lock.
+func (s *server) start(requests []*Request, arrived time.Time) {
+	if len(requests) == 0 {
+		return
+	}
+	if s.running == 0 {
+		if s.isHolding = s.isQuick && !s.isSending; s.isHolding {
+			s.holdTimer.Reset(holdMax)
+		}
+	}
+	s.running += len(requests)
+	if len(s.unstarted) == 0 {
+		s.unstarted, s.arrived, s.lastBatch = requests, arrived, len(requests)
+	} else {
+		s.unstarted, s.lastBatch = append(s.unstarted, requests...), s.lastBatch+len(requests)
+	}
+	s.keepSpare()
+}
+
+// exchanged is the response to an exchange, or some lines of a stream.
+type exchanged struct {
+	requests []*Request
+	// Those of replies.
+	failures   []error
+	popError   error
+	open       int
+	isStopping bool
+}
+
+// parse adds what an object says. If it is not valid, that counts as the pop's error.
+func (e *exchanged) parse(body []byte, arrived time.Time) {
+	earlier := len(e.requests)
 	errorOf := func(text []byte) error {
 		var it outcome
 		return or(decode(text, &it), error(it.asError()))
@@ -185,25 +229,28 @@ func parseExchange(body []byte, arrived time.Time) (requests []*Request, failure
 		case `"messages"`:
 			split(value, func(_, text []byte) {
 				if r, isValid := parseRequest(text, arrived); isValid {
-					requests = append(requests, r)
+					e.requests = append(e.requests, r)
 				}
 			})
 		case `"pushes"`:
 			if bytes.Contains(value, []byte(`"code"`)) {
 				split(value, func(_, text []byte) {
 					if bytes.Contains(text, []byte(`"code"`)) {
-						failures = append(failures, errorOf(text))
+						e.failures = append(e.failures, errorOf(text))
 					}
 				})
 			}
 		case `"popError"`:
-			popError = errorOf(value)
+			e.popError = errorOf(value)
+		case `"open"`:
+			e.open, _ = strconv.Atoi(string(value))
+		case `"stopping"`:
+			e.isStopping = true
 		}
 	})
 	if !isValid {
-		return nil, nil, unexpected(body)
+		e.requests, e.popError = e.requests[:earlier], unexpected(body)
 	}
-	return requests, failures, popError
 }
 
 // keepSpare needs the lock. Quick handlers share a goroutine, and as soon as one blocks, the spare takes the next request.
@@ -292,24 +339,29 @@ func replyStart(inbox []byte, guessedBytes int) []byte {
 	return append(append(append(make([]byte, 0, len(inbox)+guessedBytes+48), `{"queue":`...), inbox...), messagesMember...)
 }
 
-func (s *server) takeReplies() [][]byte {
-	count := fitting(s.replies, length, batchMax, repliesBytesMax)
+func (s *server) takeReplies(bytesMax int) [][]byte {
+	count := fitting(s.replies, length, batchMax, bytesMax)
 	taken := s.replies[:count]
 	s.replies = append(make([][]byte, 0, len(s.replies)), s.replies[count:]...)
 	return taken
 }
 
+// needsExchange says whether the next reply is one that no stream takes.
+func (s *server) needsExchange() bool {
+	return len(s.replies) > 0 && (s.stream == nil || isLarge(s.replies[0]))
+}
+
 // sendSoon needs the lock.
 func (s *server) sendSoon() {
-	if len(s.replies) == 0 || s.isHolding || s.isSending {
+	if !s.needsExchange() || s.isHolding || s.isSending {
 		return
 	}
 	s.isSending = true
 	go func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		for len(s.replies) > 0 {
-			replies := s.takeReplies()
+		for s.needsExchange() {
+			replies := s.takeReplies(repliesBytesMax)
 			s.progress.Signal()
 			s.mu.Unlock()
 			s.send(replies)
