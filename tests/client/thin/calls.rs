@@ -203,3 +203,30 @@ fn malformed_urls_and_tokens_are_refused() {
     assert_eq!(code(Client::new(Config::from("http://localhost").token("a\r\nb: c"))), "invalid_input");
     Client::new(Config::new(["http://[::1]", "http://[::1]:1/queen/"])).expect("a client");
 }
+
+#[tokio::test]
+async fn uneven_handlers_take_one_connection_and_about_one_request_for_each_call() {
+    const CALLERS: u64 = 16;
+    const CALLS: u64 = 1600;
+    let broker = Broker::start(&[("QUEEN_DATA_SHARDS", "1")]);
+    let (caller, worker) = (client_of(&broker), client_of(&broker));
+    let handler = async |number: u64| {
+        tokio::time::sleep(Duration::from_micros(number * 7919 % 5000)).await;
+        Ok::<_, Error>(number)
+    };
+    tokio::spawn(async move { worker.serve("q", handler).await });
+    let mut callers = tokio::task::JoinSet::new();
+    for first in 0..CALLERS {
+        let caller = caller.clone();
+        callers.spawn(async move {
+            for number in (first..CALLS).step_by(CALLERS as usize) {
+                assert_eq!(caller.call::<u64>("q", &number).await.expect("a reply"), number);
+            }
+        });
+    }
+    callers.join_all().await;
+    until("one connection each, and that which asks", || broker.connections() == 3).await;
+    let requests = broker.counter(r#"queen_shard_request_duration_seconds_count{shard="0",route="serve"}"#);
+    assert!(requests <= CALLS + CALLS / 20, "{requests}");
+    assert!(!broker.connect().get("/metrics/prometheus").text().contains(r#"route="exchange"#));
+}

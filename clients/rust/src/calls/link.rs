@@ -27,6 +27,7 @@ use crate::{
 };
 
 const ROUTE: &str = "ephemeral/requests";
+const EMPTY_BATCH: &[u8] = br#"{"requests":[],"pipelined":true}"#;
 /// How long after a call's timeout the broker has to report it, or it counts as silent.
 const GRACE: Duration = Duration::from_secs(1);
 /// So many ids fit into a batch.
@@ -63,7 +64,7 @@ impl Link {
             brokers.token.replace(0).await?;
         }
         let endpoint = brokers.current();
-        let (connection, can_pipeline) = probe(endpoint).await.inspect_err(|error| {
+        let (connection, can_pipeline) = probe(endpoint, ROUTE, EMPTY_BATCH).await.inspect_err(|error| {
             if !brokers.token.may_cure(error) {
                 brokers.fail_over(endpoint);
             }
@@ -283,12 +284,12 @@ impl Link {
     }
 }
 
-/// Connects, and finds out whether pipelining reaches the broker: then the first of two empty batches gets a line.
-async fn probe(endpoint: &Arc<Endpoint>) -> Result<(Connection, bool)> {
+/// Connects, and finds out whether pipelining reaches the broker: then the first of two empty requests gets a line.
+pub(crate) async fn probe(endpoint: &Arc<Endpoint>, route: &str, empty: &[u8]) -> Result<(Connection, bool)> {
     let deadline = Instant::now() + CONNECT_TIMEOUT;
     let mut connection = connect(endpoint, deadline).await?;
     for _ in 0..2 {
-        connection.send("POST", ROUTE, br#"{"requests":[],"pipelined":true}"#);
+        connection.send("POST", route, empty);
     }
     let responses = async {
         let first = connection.response().await?;

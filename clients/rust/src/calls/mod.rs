@@ -16,6 +16,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
+pub(crate) use self::link::probe;
 use crate::{
     Call, Client, Error, Result,
     brokers::{BATCH_BYTES_MAX, CONNECTIONS_MAX, WAIT_MAX},

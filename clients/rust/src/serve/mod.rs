@@ -1,18 +1,23 @@
-//! The worker's side of calls.
+//! The worker's side of calls. It uses a [`Stream`] where it can, and otherwise `exchange`.
+
+mod stream;
 
 use std::{
     collections::{BTreeMap, VecDeque},
     convert::Infallible,
     fmt::Display,
     pin::pin,
-    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
 use bytes::Bytes;
 use futures_util::{
     FutureExt, StreamExt, TryFutureExt,
-    future::{Fuse, FusedFuture},
+    future::{Fuse, FusedFuture, OptionFuture},
     stream::FuturesUnordered,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -23,6 +28,7 @@ use tokio::{
 };
 use tracing::warn;
 
+use self::stream::Stream;
 use crate::{
     Client, Error, Result, Serve, WorkerError,
     brokers::{self, BATCH_BYTES_MAX, Retry},
@@ -66,6 +72,7 @@ struct Reply {
     goes_alone: bool,
 }
 
+/// The response to an exchange, or a line of a stream.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Exchanged<'a> {
@@ -73,6 +80,8 @@ struct Exchanged<'a> {
     pop_error: Option<Outcome>,
     #[serde(borrow)]
     messages: Vec<Job<'a>>,
+    open: usize,
+    stopping: bool,
 }
 
 #[derive(Deserialize)]
@@ -84,6 +93,25 @@ struct Job<'a> {
     deadline_ms: Option<u64>,
     #[serde(default)]
     headers: BTreeMap<String, String>,
+}
+
+impl<'a> Exchanged<'a> {
+    /// Logs the replies that were refused, and returns the result of the pop.
+    fn into_jobs(self) -> Result<Vec<Job<'a>>> {
+        for push in self.pushes.into_iter().filter(|push| push.status >= 300) {
+            warn!(error = %Error::from(push), "the broker has refused a reply");
+        }
+        self.pop_error.map_or(Ok(self.messages), |outcome| Err(outcome.into()))
+    }
+}
+
+impl Job<'_> {
+    /// Also returns its inbox.
+    fn into_request<T: DeserializeOwned>(self, now: Instant) -> (serde_json::Result<Request<T>>, Option<String>) {
+        let Self { payload, reply_to, deadline_ms, headers } = self;
+        let deadline = deadline_ms.map(|left_ms| now + Duration::from_millis(left_ms));
+        (serde_json::from_str(payload.get()).map(|payload| Request { payload, headers, deadline }), reply_to)
+    }
 }
 
 impl Client {
@@ -133,10 +161,14 @@ impl Client {
         let concurrency = check_concurrency(options.concurrency.unwrap_or(64))?;
         let batch_max = &AtomicUsize::new(1);
         let (mut running, mut replies) = (FuturesUnordered::new(), VecDeque::new());
-        // Replies go with the next pop. While that waits, they take a second connection.
+        // Without a stream, replies go with the next pop. While that waits, they take a second connection.
         let (mut popping, mut pushing) = (pin!(Fuse::terminated()), pin!(Fuse::terminated()));
         let (mut failures, mut pause, mut result) = (0, Duration::ZERO, Ok(()));
         let mut popping_at = self.brokers.current();
+        let (mut opening, mut stream) = (pin!(Fuse::terminated()), None::<Stream<'_>>);
+        // Where and until when there is no new stream. After each, an exchange has to succeed first.
+        let (mut paused, mut may_stream) = ((popping_at, Instant::now()), true);
+        let mut jobs = Vec::new();
         loop {
             let (slice_end, mut must_yield) = (Instant::now() + SLICE, false);
             while !must_yield && let Some(Some(reply)) = running.next().now_or_never() {
@@ -145,12 +177,25 @@ impl Client {
             }
             // Requests wait better in their queue, where other workers can take them and the broker sees an overload.
             let is_behind = must_yield && unstarted.load(Relaxed) > 0;
-            if popping.is_terminated() && !is_behind && result.is_ok() && !self.is_stopping() {
+            let may_pop = result.is_ok() && !self.is_stopping();
+            let room = |unsent| concurrency.saturating_sub(running.len() + unsent).min(batch_max.load(Relaxed));
+            if let Some(stream) = &mut stream {
+                if !may_pop {
+                    stream.drain();
+                }
+                stream.send(&mut replies, options, |unsent| if is_behind { 0 } else { room(unsent) });
+            }
+            if stream.take_if(|stream| stream.has_ended()).is_some() {
+                paused.1 = Instant::now() + stream::PAUSE;
+            }
+            if may_pop && !is_behind && stream.is_none() && opening.is_terminated() && popping.is_terminated() {
                 let count = if pause.is_zero() { batch_length(&replies) } else { 0 };
-                let free =
-                    concurrency.saturating_sub(running.len() + replies.len() - count).min(batch_max.load(Relaxed));
-                if free > 0 {
-                    popping_at = self.brokers.current();
+                let (free, current) = (room(replies.len() - count), self.brokers.current());
+                if may_stream && (!Arc::ptr_eq(paused.0, current) || paused.1 <= Instant::now()) {
+                    (paused.0, may_stream) = (current, false);
+                    opening.set(Stream::open(&self.brokers, current).fuse());
+                } else if free > 0 {
+                    popping_at = current;
                     popping.set(self.exchange(replies.drain(..count).collect(), Some((options, free)), pause).fuse());
                 }
             }
@@ -161,6 +206,14 @@ impl Client {
             tokio::select! {
                 () = yield_now(), if must_yield => {}
                 Some(reply) = running.next(), if !must_yield => replies.extend(reply),
+                opened = &mut opening, if may_pop && !opening.is_terminated() => match opened {
+                    Ok(opened) => stream = Some(opened),
+                    Err(pause) => paused.1 = Instant::now() + pause,
+                },
+                Some(input) = OptionFuture::from(stream.as_mut().map(Stream::input)) => {
+                    let (stream, now) = (stream.as_mut().expect("it has input"), Instant::now());
+                    stream.read(input, &mut replies, |job| jobs.push(job.into_request(now)));
+                }
                 (sent, response) = &mut pushing, if !pushing.is_terminated() => {
                     if let Err(error) = read_exchange(&response, sent, &mut replies) {
                         warn!(queue = options.queue, %error, "replies may be lost");
@@ -168,23 +221,13 @@ impl Client {
                 }
                 (sent, response) = &mut popping, if !popping.is_terminated() =>
                     match read_exchange(&response, sent, &mut replies) {
-                        Ok(jobs) => {
-                            (failures, pause) = (0, Duration::ZERO);
-                            unstarted.fetch_add(jobs.len(), Relaxed);
-                            let (now, batch) = (Instant::now(), jobs.len());
-                            for Job { payload, reply_to, deadline_ms, headers } in jobs {
-                                let deadline = deadline_ms.map(|left_ms| now + Duration::from_millis(left_ms));
-                                let request = serde_json::from_str(payload.get());
-                                let request = request.map(|payload| Request { payload, headers, deadline });
-                                running.push(async move {
-                                    if unstarted.fetch_sub(1, Relaxed) == 1 {
-                                        fit_batch(batch_max, batch, now.elapsed());
-                                    }
-                                    answer(options.queue, handler, request, reply_to).await
-                                });
-                            }
+                        Ok(popped) => {
+                            (failures, pause, may_stream) = (0, Duration::ZERO, true);
+                            let now = Instant::now();
+                            jobs.extend(popped.into_iter().map(|job| job.into_request(now)));
                         }
                         Err(error) => {
+                            may_stream = false;
                             if response.is_ok() && error.is_transient && !error.is_about_owner() {
                                 self.brokers.fail_over(popping_at);
                             }
@@ -193,6 +236,14 @@ impl Client {
                     },
                 else => return result,
             }
+            unstarted.fetch_add(jobs.len(), Relaxed);
+            let (now, batch) = (Instant::now(), jobs.len());
+            running.extend(jobs.drain(..).map(|(request, inbox)| async move {
+                if unstarted.fetch_sub(1, Relaxed) == 1 {
+                    fit_batch(batch_max, batch, now.elapsed());
+                }
+                answer(options.queue, handler, request, inbox).await
+            }));
         }
     }
 
@@ -308,9 +359,5 @@ fn read_exchange<'a>(
     if is_refused {
         unsent.extend(sent.into_iter().filter_map(|reply| reply.inbox).map(refusal));
     }
-    let exchanged: Exchanged<'_> = parse(response.as_ref().map_err(Error::clone)?)?;
-    for push in exchanged.pushes.into_iter().filter(|push| push.status >= 300) {
-        warn!(error = %Error::from(push), "the broker has refused a reply");
-    }
-    exchanged.pop_error.map_or(Ok(exchanged.messages), |outcome| Err(outcome.into()))
+    parse::<Exchanged<'_>>(response.as_ref().map_err(Error::clone)?)?.into_jobs()
 }
