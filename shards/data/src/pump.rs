@@ -150,6 +150,10 @@ impl Edge {
                 Answer::Adopted
             }
             Ask::Offer(call) => return self.take_offer(call, ticket),
+            Ask::Pass(ask) => {
+                let messages = self.pass_calls_here(&ask.pop.as_pop(), ask.calls.iter());
+                Answer::Popped(Box::new(PopResult { messages, claim: None }))
+            }
             Ask::Inquire(key) => self.inquire_here(&key),
             Ask::Reset(key) => self.reset_here(&key),
             Ask::Depth(ask) => {

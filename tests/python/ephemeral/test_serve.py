@@ -61,6 +61,14 @@ def test_a_pop_goes_on_until_it_has_had_its_batch(calls, worker):
     assert calls.depth() == 1
 
 
+def test_a_pop_does_not_end_because_its_connection_would_like_to_move(calls):
+    for _ in range(4):
+        worker = Connection(calls.at_worker).post("serve", pop=pop(calls.queue, 40))
+        for number in range(40):
+            push(calls.caller, calls.queue, number)
+        assert payloads(worker.lines()) == list(range(40))
+
+
 def test_a_delivery_is_one_line_whatever_its_payloads(calls, worker):
     body = f'{{"queue":"{calls.queue}","messages":[{{"payload":[1,\r\n2]}},{{"payload":"{"x" * 1_000_000}"}}]}}'
     worker.socket.sendall(f"POST {API}/push HTTP/1.1\r\nhost: localhost\r\ncontent-length: {len(body)}\r\n\r\n{body}".encode())

@@ -148,8 +148,14 @@ def test_a_forwarded_request_crosses_no_lane(nodes):
 @pytest.mark.parametrize("worker_places", [[0], [1], [1, 2], [0, 1, 2]], ids=str)
 def test_calls_that_wait_at_the_owner_come_before_later_ones_nearby(nodes, worker_places):
     queue, may_end = queue_of(nodes[0]), threading.Semaphore(0)
+
+    def work():
+        may_end.acquire()
+        # Quicker workers take turns between the owner's calls and those nearby.
+        time.sleep(0.005)
+
     with contextlib.ExitStack() as running:
-        workers = [running.enter_context(Worker(nodes[at], queue, work=may_end.acquire)) for at in worker_places]
+        workers = [running.enter_context(Worker(nodes[at], queue, work=work)) for at in worker_places]
         eventually("the workers", lambda: parked(nodes) == len(workers))
         batches = []
 
@@ -220,6 +226,30 @@ def test_a_worker_nearby_still_gets_plain_messages_of_both_brokers(nodes):
         while len(got) < expected:
             got += calls.pop("autoAck=true&wait=true&batch=9")
         assert len({message["payload"] for message in got}) == expected
+
+
+def test_the_limits_of_a_queue_hold_nearby_on_whichever_shard_its_worker_is(nodes):
+    with Calls([nodes[1], nodes[0], nodes[1]]) as calls:
+        calls.configure(maxBytes=100)
+        for _ in range(8):
+            popped = calls.begin_pop()
+            eventually("the worker", lambda: parked(nodes) == 1)
+            assert calls.call("x" * 200, deadline=LONG_MS)[0] == 413
+            called = calls.begin(deadline=LONG_MS)
+            calls.reply(*popped.result(), payload=2)
+            assert called.result() == (200, {"reply": 2})
+        assert [shard["queues"] for shard in nodes[1].get("/status")["shards"][:2]].count(0) >= 1
+
+
+def test_a_queue_whose_workers_have_left_can_be_deleted_for_good(nodes):
+    queue = queue_of(nodes[0])
+    with Worker(nodes[1], queue):
+        eventually("the worker", lambda: parked(nodes) == 1)
+        echo(Connection(nodes[1]), queue, 1)
+        eventually("its next pop", lambda: parked(nodes) == 1)
+    eventually("its end", lambda: not parked(nodes))
+    Caller(nodes[2].url, None).ok("DELETE", f"{API}/queue/{queue}")
+    assert [node.row(queue) for node in nodes] == [None] * 3
 
 
 def test_calls_nearby_go_on_while_the_owner_hangs(nodes):

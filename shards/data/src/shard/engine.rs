@@ -8,10 +8,9 @@ use std::cell::RefMut;
 use queen_cluster::DEFAULT_PARTITION;
 use queen_coop as coop;
 use queen_ephemeral::{
-    AckStatus, Claim, DepthScan, Engine, GroupDrain, InboxAddress, Millis, PassedCall, Policy, Pop, Popped as Outcome,
-    PushError, QueueRow, Request, SharedPayloads, Sink, WaiterId,
+    AckStatus, Claim, DepthScan, Engine, GroupDrain, InboxAddress, Millis, Policy, Pop, Popped as Outcome, PushError,
+    QueueRow, Request, SharedPayloads, Sink, WaiterId,
     inbox::{self, GeneratedName},
-    reply_to_bytes,
 };
 use queen_ids::{GroupKey, NoReplyReason, QueueKey, TenantId};
 use queen_runtime as rt;
@@ -22,7 +21,7 @@ use crate::shard::{
     error::ApiError,
     held_pushes::Pushed,
     outlet::{ImmediateDelivery, OwnedReply},
-    protocol::{AckResults, Answer, DepthAsk, Piece, PushAsk, ScanAsk, SharedPush},
+    protocol::{AckResults, Answer, CallMessage, DepthAsk, Piece, PushAsk, ScanAsk, SharedPush},
     reply::Messages,
     waiters::{IMMEDIATE, WaitResult, WaiterPosition},
 };
@@ -32,6 +31,9 @@ pub(super) const PUSH_RECORDS_BYTES: u64 = 1024;
 
 /// The memory per message besides its payload, as it counts towards `QUEEN_EPHEMERAL_MAX_BYTES`.
 const MESSAGE_RECORD_BYTES: u64 = 48;
+
+/// The same for a call with a generated inbox, at most.
+const CALL_RECORD_BYTES: u64 = MESSAGE_RECORD_BYTES + 96;
 
 /// How many queue slots one piece of the listing reads.
 const SCAN_SLOTS: u32 = coop::BUDGET_UNITS as u32;
@@ -218,24 +220,24 @@ impl Shard {
         popped.map_err(|error| self.retryable_while_counting(pop.tenant, ApiError::pop(error, pop.queue)))
     }
 
-    /// [Passes](Engine::pass_calls) the first of these calls to a pop. Returns their number and their JSON, if there are any.
+    /// [Passes](Engine::pass_calls) the first of these calls to a pop. Returns their messages, if there are any.
     pub(crate) fn pass_calls_here<'c>(
         &self,
         pop: &Pop<'_>,
-        calls: impl Iterator<Item = PassedCall<'c>> + Clone,
-    ) -> Option<(usize, Messages)> {
-        let (bytes, records_bytes) = calls.clone().fold((0, PUSH_RECORDS_BYTES), |(bytes, records_bytes), call| {
-            let name_bytes = reply_to_bytes(Some(call.request.0)) as u64;
-            (bytes + call.payload.len() as u64, records_bytes + MESSAGE_RECORD_BYTES + name_bytes)
-        });
-        self.make_room(pop.tenant, pop.queue, bytes, bytes + records_bytes);
-        let (now_ms, sink) = (self.engine_now_ms(), &mut &self.outlet);
-        let passed = self.engine_now().pass_calls(now_ms, (pop, IMMEDIATE), DEFAULT_PARTITION, calls, sink);
+        calls: impl Iterator<Item = &'c CallMessage> + Clone,
+    ) -> Option<Messages> {
+        let (count, bytes) =
+            calls.clone().fold((0, 0), |(count, bytes), call| (count + 1, bytes + call.payload_bytes as u64));
+        self.make_room(pop.tenant, pop.queue, bytes, bytes + count * CALL_RECORD_BYTES + PUSH_RECORDS_BYTES);
+        let (now, now_ms) = (rt::poll_started(), self.engine_now_ms());
+        let calls = calls.map(|call| call.at(now));
+        let passed =
+            self.engine_now().pass_calls(now_ms, (pop, IMMEDIATE), DEFAULT_PARTITION, calls, &mut &self.outlet);
         self.timers.rearm(self);
         let ImmediateDelivery { messages, large, .. } = (passed > 0).then(|| self.outlet.immediate().take())?;
         let messages =
             large.map_or_else(|| Messages::charged(messages, &self.node.unsent), |popped| popped.messages)?;
-        Some((passed, messages.counted(passed)))
+        Some(messages.counted(passed))
     }
 
     /// Removes a waiter whose client has disconnected.

@@ -4,11 +4,12 @@
 //! its memory in any case. Everything else crosses as types. Larger ones are boxed, so that an envelope stays within
 //! the lane's 64 bytes.
 
-use std::{num::NonZeroU32, sync::Arc};
+use std::{num::NonZeroU32, sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use queen_ephemeral::{
-    AckOutcome, AckStatus, Claim, Part, PartitionSnapshot, Pop, QueueOptions, Request, WokenPops, inbox::is_inbox,
+    AckOutcome, AckStatus, Claim, Part, PartitionSnapshot, PassedCall, Pop, QueueOptions, Request, WokenPops,
+    inbox::is_inbox,
 };
 use queen_fabric::{ShardId, port::Protocol};
 use queen_ids::{CallTerms, GroupKey, PartitionKey, QueueKey, TenantId};
@@ -64,6 +65,8 @@ pub enum Ask {
     Push(Box<PushAsk>),
     /// Give a call to a worker that waits on this shard. Answered by [`Answer::Taken`], or else by [`Answer::Moved`].
     Offer(Box<PushAsk>),
+    /// Check, count and encode calls for such a worker. Answered by [`Answer::Popped`], without a claim.
+    Pass(Box<PassAsk>),
     /// The same for a large one.
     PushShared(Box<SharedPush>),
     /// Take messages, or wait for them.
@@ -417,6 +420,36 @@ impl PopAsk {
             auto_ack: self.auto_ack,
             wait_ms: self.wait_ms,
         }
+    }
+}
+
+/// Calls that [pass](queen_ephemeral::Engine::pass_calls) straight to a pop.
+#[derive(Debug)]
+pub struct PassAsk {
+    pub(crate) pop: PopAsk,
+    pub(crate) calls: Vec<CallMessage>,
+}
+
+/// The message of a call, while it is in no queue.
+#[derive(Clone, Debug)]
+pub(crate) struct CallMessage {
+    /// The payload, and behind it the name of the inbox.
+    bytes: Vec<u8>,
+    pub(crate) payload_bytes: usize,
+    pub(crate) terms: CallTerms,
+    pub(crate) since: Instant,
+}
+
+impl CallMessage {
+    pub(crate) fn new(payload: &[u8], (inbox, terms): Request<'_>, since: Instant) -> Self {
+        Self { bytes: [payload, inbox.as_bytes()].concat(), payload_bytes: payload.len(), terms, since }
+    }
+
+    /// As the engine takes it at this time.
+    pub(crate) fn at(&self, now: Instant) -> PassedCall<'_> {
+        let (payload, inbox) = self.bytes.split_at(self.payload_bytes);
+        let request = (str::from_utf8(inbox).expect("it was text"), self.terms);
+        PassedCall { payload, request, waited_us: now.saturating_duration_since(self.since).as_micros() as u64 }
     }
 }
 

@@ -31,6 +31,8 @@ pub(crate) struct Feed {
     waits_for_writes: bool,
     /// Whether that request is empty. Its client wants to hear from the broker.
     is_ping: bool,
+    /// How many requests it has had.
+    requests: u64,
 }
 
 /// What a line of the response is about.
@@ -63,9 +65,14 @@ impl Feed {
         self.is_ping
     }
 
+    /// Whether its client has sent a request behind another, and so knows what to do if the pop ends early.
+    pub(crate) fn is_pipelined(&self) -> bool {
+        self.requests > 1
+    }
+
     pub(crate) fn begin_response(&mut self, writes: Option<Exchange>, pop_has_to_wait: bool, has_pop: bool) {
         (self.is_ping, self.waits_for_writes) = (writes.is_none() && !has_pop, pop_has_to_wait);
-        self.writes = writes;
+        (self.writes, self.requests) = (writes, self.requests + 1);
         self.popping.take_if(|_| pop_has_to_wait);
     }
 

@@ -132,7 +132,7 @@ impl Connection {
             }
         }
         // A connection only moves to another shard between two requests.
-        if self.affinity.has_move() && lines.has_begun() {
+        if self.affinity.has_move() && feed.is_pipelined() && lines.has_begun() {
             feed.stop();
         }
         edge.last_owner.set(None);

@@ -9,30 +9,19 @@ use std::{
 };
 
 use queen_coop as coop;
-use queen_ephemeral::{PassedCall, Request};
-use queen_fabric::port::Ticket;
-use queen_ids::CallTerms;
 use queen_runtime as rt;
 
-use super::watch::Watch;
-use crate::{
-    peers::{
-        DEFAULT_PARTITION, Peers,
-        inbox::{Caller, OutgoingCall},
-    },
-    shard::{
-        claim::{DeliveryClaim, RemoteClaim},
-        pending::Outcome,
-        protocol::{Answer, Ask, PopAsk},
-    },
+use super::{
+    calls::{HeldCall, TakenCalls},
+    watch::Watch,
 };
+use crate::{peers::Peers, shard::protocol::PopAsk};
 
 /// How long a call waits for a busy worker before it goes to the owner. It only does so if workers come back within this time.
 pub(super) const HOLD: Duration = Duration::from_millis(2);
 
-/// What the calls in all lines of a shard may take, and what each takes besides its payload.
+/// What the calls in all lines of a shard may take.
 const HELD_BYTES_MAX: usize = 4 << 20;
-const CALL_BYTES: usize = 192;
 
 pub(super) struct Line {
     /// The pop that has opened it. The others name the same partition, or none as well.
@@ -49,38 +38,6 @@ pub(super) struct Line {
     /// When a pop last got messages, and whether the pop after that came within [`HOLD`].
     served_at: Cell<Option<Instant>>,
     is_quick: Cell<bool>,
-}
-
-pub(super) struct HeldCall {
-    /// The payload, and behind it the name of the inbox.
-    bytes: Vec<u8>,
-    payload_bytes: usize,
-    terms: CallTerms,
-    since: Instant,
-    origin: Origin,
-}
-
-/// Where a call has its inbox.
-pub(super) enum Origin {
-    Here(Caller),
-    Shard(Ticket),
-}
-
-impl HeldCall {
-    pub(super) fn new(payload: &[u8], (inbox, terms): Request<'_>, origin: Origin) -> Self {
-        let (bytes, since) = ([payload, inbox.as_bytes()].concat(), rt::poll_started());
-        Self { bytes, payload_bytes: payload.len(), terms, since, origin }
-    }
-
-    fn passed_at(&self, now: Instant) -> PassedCall<'_> {
-        let (payload, inbox) = self.bytes.split_at(self.payload_bytes);
-        let request = (str::from_utf8(inbox).expect("it was text"), self.terms);
-        PassedCall { payload, request, waited_us: now.saturating_duration_since(self.since).as_micros() as u64 }
-    }
-
-    fn memory_bytes(&self) -> usize {
-        CALL_BYTES + self.payload_bytes
-    }
 }
 
 impl Line {
@@ -166,89 +123,35 @@ impl Line {
         }
     }
 
-    fn take_calls(&self, peers: &Peers, count: usize) -> Vec<HeldCall> {
+    fn take_calls(self: &Rc<Self>, peers: &Rc<Peers>, count: usize) -> TakenCalls {
         let taken = Vec::from_iter(self.calls.borrow_mut().drain(..count));
         peers.nearby.held_bytes.update(|bytes| bytes - taken.iter().map(HeldCall::memory_bytes).sum::<usize>());
         coop::spend(count / 4);
-        taken
+        TakenCalls::new(peers, self, taken)
     }
 
-    /// Gives a ready pop its share of the calls. If the engine does not let them pass, they go to the owner, which knows what to tell their callers.
-    pub(super) fn pass(self: &Rc<Self>, peers: &Rc<Peers>, pop: &PopAsk) -> Option<Outcome> {
-        let (now, mut bytes) = (rt::poll_started(), 0);
-        let is_alive = |call: &HeldCall| match call.origin {
-            Origin::Here(caller) => peers.engine.borrow().is_inbox_open(caller.inbox),
-            Origin::Shard(_) => now < call.since + Duration::from_millis(call.terms.wait_ms.into()),
-        };
-        while self.calls.borrow().front().is_some_and(|call| !is_alive(call)) {
-            self.send_on(peers, self.take_calls(peers, 1));
-        }
+    /// Takes a ready pop's share of the calls. `None` if all have ended.
+    pub(super) fn take_share(self: &Rc<Self>, peers: &Rc<Peers>, pop: &PopAsk) -> Option<TakenCalls> {
+        let ended = self.calls.borrow().iter().take_while(|call| !call.is_open(peers)).count();
+        drop(self.take_calls(peers, ended));
         let calls = self.calls.borrow();
-        let fits = |call: &&HeldCall| {
-            bytes += call.memory_bytes();
-            is_alive(call) && bytes <= 4 * coop::STEP_BYTES
-        };
         let share = calls.len().div_ceil(self.ready.borrow().len()).min(pop.batch.max(1) as usize);
-        let count = calls.iter().take(share).take_while(fits).count();
-        let passed = (count > 0)
-            .then(|| peers.pass_calls_here(&pop.as_pop(), calls.iter().take(count).map(|call| call.passed_at(now))))?;
-        drop(calls);
-        let Some((count, messages)) = passed else {
-            self.send_on(peers, self.take_calls(peers, count));
-            return None;
+        let mut room_bytes = pop.bytes_max.map_or(usize::MAX, |bytes| bytes.get() as usize).min(4 * coop::STEP_BYTES);
+        let fits = |call: &&HeldCall| {
+            let has_room = room_bytes > 0;
+            room_bytes = room_bytes.saturating_sub(call.memory_bytes());
+            has_room && call.is_open(peers)
         };
-        let calls = self.take_calls(peers, count);
-        peers.metrics.counters_mut().nearby_calls += count as u64;
-        self.watch.note_passed(now, calls.iter().map(|call| call.terms.wait_ms).max().unwrap_or(0));
-        let claim = PassedCalls { peers: Rc::clone(peers), line: Rc::clone(self), calls };
-        Some(Outcome::Popped(messages, Some(DeliveryClaim::Elsewhere(Box::new(claim)))))
+        let count = calls.iter().take(share).take_while(fits).count();
+        drop(calls);
+        (count > 0).then(|| self.take_calls(peers, count))
     }
 
     /// Sends some of the calls to the owner that have waited for too long. Returns when the next one has.
-    pub(super) fn spill(&self, peers: &Rc<Peers>) -> Option<Instant> {
-        let now = Instant::now();
-        let overdue =
-            self.calls.borrow().iter().take(coop::BUDGET_UNITS).take_while(|call| call.since + HOLD <= now).count();
-        self.send_on(peers, self.take_calls(peers, overdue));
-        self.calls.borrow().front().map(|call| call.since + HOLD)
-    }
-
-    fn send_on(&self, peers: &Rc<Peers>, calls: Vec<HeldCall>) {
-        let (key, now) = (&self.pop.key, Instant::now());
-        for call in calls {
-            let PassedCall { payload, request: (inbox, mut terms), waited_us } = call.passed_at(now);
-            terms.wait_ms = u64::from(terms.wait_ms).saturating_sub(waited_us / 1000) as u32;
-            match call.origin {
-                Origin::Here(caller) => peers.send_to_owner(key, payload, (inbox, terms), caller),
-                Origin::Shard(ticket) => {
-                    let (tenant, queue, request) = (key.tenant, &key.queue, (inbox, terms));
-                    let call = OutgoingCall { tenant, queue, partition: DEFAULT_PARTITION, payload, request };
-                    peers.lanes.answer(ticket, Answer::Moved(Box::new(Ask::Offer(call.copy()))));
-                }
-            }
-            coop::spend(1);
-        }
-    }
-}
-
-/// Calls on their way to a worker. If they do not arrive, they go to the owner.
-struct PassedCalls {
-    peers: Rc<Peers>,
-    line: Rc<Line>,
-    calls: Vec<HeldCall>,
-}
-
-impl RemoteClaim for PassedCalls {
-    fn confirm(self: Box<Self>) {
-        for call in self.calls {
-            if let Origin::Shard(ticket) = call.origin {
-                self.peers.lanes.answer(ticket, Answer::Taken);
-            }
-        }
-    }
-
-    fn requeue(self: Box<Self>) {
-        // Its caller may be in the middle of a response.
-        rt::spawn_local(async move { self.line.send_on(&self.peers, self.calls) }).detach();
+    pub(super) fn spill(self: &Rc<Self>, peers: &Rc<Peers>) -> Option<Instant> {
+        let (now, due) = (Instant::now(), |call: &HeldCall| call.message.since + HOLD);
+        let overdue = self.calls.borrow().iter().take(coop::BUDGET_UNITS).take_while(|call| due(call) <= now).count();
+        drop(self.take_calls(peers, overdue));
+        self.calls.borrow().front().map(due)
     }
 }

@@ -5,6 +5,7 @@
 //! at the owner, as any pop does. While calls do arrive, the pops wait only in the line ([`worker`]), and one look at the owner tells
 //! them of other messages ([`watch`]). They then take those and the calls nearby in turns, so neither starves.
 
+mod calls;
 mod line;
 mod watch;
 mod worker;
@@ -20,7 +21,10 @@ use queen_fabric::{port::Ticket, slice::slice};
 use queen_ids::{QueueKey, TenantId};
 use queen_runtime as rt;
 
-use self::line::{HeldCall, Line, Origin};
+use self::{
+    calls::{HeldCall, Origin},
+    line::Line,
+};
 use super::{
     DEFAULT_PARTITION, Peers,
     inbox::{Caller, OutgoingCall},

@@ -125,8 +125,9 @@ impl Watch {
         self.end_fetch(false);
     }
 
-    pub(super) fn note_passed(&self, now: Instant, wait_ms: u32) {
-        let until = now + Duration::from_millis(wait_ms.into());
+    /// A pop has got calls, whose callers wait `until` then.
+    pub(super) fn note_passed(&self, until: Instant) {
+        let now = rt::poll_started();
         self.passed.update(|before| Some((now, before.map_or(until, |(_, other)| until.max(other)))));
         self.fetches_ahead.update(|ahead| ahead.saturating_sub(1));
         self.is_fetch_next.set(true);
@@ -229,7 +230,7 @@ async fn follow_members(peers: &Rc<Peers>, line: &Line, owner: &Owner) {
 }
 
 /// Never ends.
-async fn spill(peers: &Rc<Peers>, line: &Line) {
+async fn spill(peers: &Rc<Peers>, line: &Rc<Line>) {
     loop {
         line.watch.has_waiting_call.wait().await;
         line.watch.is_timed.set(true);

@@ -11,14 +11,14 @@ use queen_fabric::{port::Asked, slice::slice};
 use queen_runtime::Deadline;
 use queen_wire::peer;
 
-use super::{line::Line, watch::Source};
+use super::{calls::TakenCalls, line::Line, watch::Source};
 use crate::{
     peers::{Peers, convert, link::OutstandingRequest, request::RoutedRequest},
     shard::{
         claim::DeliveryClaim,
         error::ApiError,
         pending::{Operation, Outcome, ParkedPermit, Pending},
-        protocol::{Ask, DataProtocol, PopAsk},
+        protocol::{Answer, Ask, DataProtocol, PassAsk, PopAsk, payload_of},
     },
 };
 
@@ -38,6 +38,8 @@ enum Stage {
     InLine(Deadline),
     /// It waits at the owner too.
     AtOwner(Operation),
+    /// The shard of its queue checks and counts its calls.
+    Passes(Asked<DataProtocol>, Option<TakenCalls>),
     FetchesHere(Asked<DataProtocol>),
     FetchesThere(OutstandingRequest),
     Ended,
@@ -121,6 +123,13 @@ impl Worker {
             }
             let fetched = match &mut self.stage {
                 Stage::InLine(_) | Stage::FetchesThere(_) if !self.line.watch.stands_for_pops() => None,
+                Stage::Passes(asked, calls) => {
+                    let passed = payload_of!(Answer::Popped, ready!(Pin::new(asked).poll(cx)).answer).messages;
+                    if let Some(popped) = calls.take().and_then(|calls| calls.into_outcome(passed)) {
+                        return Poll::Ready(Ok(popped));
+                    }
+                    None
+                }
                 Stage::FetchesHere(asked) => Some(ready!(Pin::new(asked).poll(cx)).into()),
                 Stage::FetchesThere(sent) => Some(match ready!(sent.poll(cx)) {
                     Ok(peer::Answer::Popped { messages, has_claim }) => {
@@ -149,7 +158,7 @@ impl Worker {
         }
     }
 
-    /// Ready with `None` if it has tried to fetch.
+    /// Ready with `None` if it may be in another stage now.
     fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<Option<Outcome>> {
         let ticket = *self.ticket.get_or_insert_with(|| self.line.stand(self.pop.batch, cx.waker()));
         if self.line.is_first(ticket, cx.waker()) {
@@ -159,8 +168,17 @@ impl Worker {
                 self.fetch(source);
                 return Poll::Ready(None);
             }
-            while self.line.has_calls() {
-                if let Some(popped) = self.line.pass(&self.peers, &self.pop) {
+            while let Some(calls) =
+                self.line.has_calls().then(|| self.line.take_share(&self.peers, &self.pop)).flatten()
+            {
+                let home = self.peers.sole_owner(self.pop.key.tenant, &self.pop.key.queue);
+                if let Some(home) = home.filter(|&home| home != self.peers.id()) {
+                    let ask = PassAsk { pop: self.pop.clone(), calls: calls.messages().cloned().collect() };
+                    self.enter(Stage::Passes(self.peers.lanes.ask_parked(home, Ask::Pass(Box::new(ask))), Some(calls)));
+                    return Poll::Ready(None);
+                }
+                let passed = self.peers.pass_calls_here(&self.pop.as_pop(), calls.messages());
+                if let Some(popped) = calls.into_outcome(passed) {
                     return Poll::Ready(Some(popped));
                 }
             }

@@ -120,7 +120,7 @@ impl Engine {
     }
 
     /// Deletes a queue with its declaration. Parked pops stay, and with them an implicit queue of the same name. Those
-    /// of a part are answered.
+    /// of a part are answered, and so are looks.
     pub fn delete<S: Sink>(&mut self, now_ms: Millis, tenant: TenantId, queue: &str, sink: &mut S) -> Deleted {
         self.set_time(now_ms);
         let Some(queue) = self.find(tenant, queue) else {
@@ -130,6 +130,7 @@ impl Engine {
         self.remove_meter(queue);
         self.empty(queue);
         self.end_part(queue, sink);
+        self.release_waiters_if(queue, |waiter| waiter.is_look, sink);
         let record = &mut self.queues[queue];
         let declared = record.declared.take().is_some();
         self.totals.declared -= u64::from(declared);

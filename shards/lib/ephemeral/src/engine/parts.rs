@@ -8,6 +8,7 @@ use crate::delivery::Sink;
 use crate::part::{Part, WokenPops};
 use crate::partition::PushTime;
 use crate::types::{Limits, Looked, Pop, PopError, QueueOptions, WaiterId};
+use crate::waiters::Waiter;
 
 impl Engine {
     /// The part of a sharded queue, with the queue's options. `None` for any other queue.
@@ -36,7 +37,7 @@ impl Engine {
     /// its groups, which the other parts need too. The caller moves the partitions that belong there.
     pub fn shard<S: Sink>(&mut self, tenant: TenantId, name: &str, parts: usize, sink: &mut S) -> Vec<String> {
         let queue = self.find(tenant, name).expect("it is declared");
-        self.release_queue(queue, sink);
+        self.release_waiters_if(queue, |_| true, sink);
         let (part, (messages, bytes)) = (Part::first_of(parts), self.queues[queue].load());
         part.add(messages, bytes);
         self.set_part(queue, part);
@@ -86,13 +87,13 @@ impl Engine {
             self.tenants.count_as_further_part(self.queues[queue].tenant, false);
         }
         self.totals.parts -= 1;
-        self.release_queue(queue, sink);
+        self.release_waiters_if(queue, |_| true, sink);
     }
 
-    fn release_queue<S: Sink>(&mut self, queue: u32, sink: &mut S) {
+    pub(super) fn release_waiters_if<S: Sink>(&mut self, queue: u32, is_meant: impl Fn(&Waiter) -> bool, sink: &mut S) {
         if self.queues[queue].parked > 0 {
             for index in self.waiters.indexes() {
-                if self.waiters.get(index).queue == queue {
+                if self.waiters.get(index).queue == queue && is_meant(self.waiters.get(index)) {
                     self.answer_empty(index, sink);
                 }
             }
