@@ -315,6 +315,9 @@ impl Edge {
         self.held_pushes.wake();
         let answer = match self.look_here(ask, waiter) {
             Ok(Some(Looked::Parked(park))) => {
+                if ask.unless_empty {
+                    self.engine.borrow_mut().count_elsewhere(park);
+                }
                 self.outlet.waiters().borrow_mut().set_position(waiter, WaiterPosition::Parked(park));
                 return None;
             }

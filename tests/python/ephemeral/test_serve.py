@@ -105,6 +105,13 @@ def test_the_credit_ends_with_the_timeout(calls, worker):
     assert payloads(worker.post("serve", pop=pop(calls.queue, 1)).lines()) == [1]
 
 
+def test_a_shorter_timeout_does_not_cancel_the_pop_that_waits(calls, worker):
+    worker.post("serve", pop=pop(calls.queue, 1)).post("serve", pop=pop(calls.queue, 1, timeout=1))
+    time.sleep(0.05)
+    push(calls.caller, calls.queue, 1)
+    assert [worker.lines(), payloads(worker.lines())] == [[{"open": 1}], [1]]
+
+
 def test_another_request_in_between_is_answered_in_its_place(calls, worker):
     worker.post("serve", pop=pop(calls.queue, 2)).post("push", queue=calls.queue, messages=[{"payload": 1}])
     assert (worker.lines(), json.load(worker.response())) == ([{"open": 2}], {"pushed": 1})
@@ -185,3 +192,13 @@ def test_each_delivery_counts_for_the_client_quota(secured):
     assert len(payloads(worker.post("serve", ann.key, pop=pop("q", 3)).lines())) == 1
     [line] = worker.post("serve", ann.key, pop=pop("q", 3)).lines()
     assert line["popError"]["status"] == 429
+
+
+def test_a_new_quota_ends_a_pop_that_is_passed_on(secured):
+    operator, ann, _, worker = secured
+    push(operator, "q", 1)
+    response = worker.post("serve", ann.key, pop=pop("q", 5)).response()
+    assert next_messages(response)
+    operator.set_quota("ann", consumerByteRate=1000)
+    worker.post("serve", ann.key)
+    assert [json.loads(response.read()), worker.lines()] == [{"open": 4}, []]

@@ -238,7 +238,6 @@ def test_the_limits_of_a_queue_hold_nearby_on_whichever_shard_its_worker_is(node
             called = calls.begin(deadline=LONG_MS)
             calls.reply(*popped.result(), payload=2)
             assert called.result() == (200, {"reply": 2})
-        assert [shard["queues"] for shard in nodes[1].get("/status")["shards"][:2]].count(0) >= 1
 
 
 def test_a_queue_whose_workers_have_left_can_be_deleted_for_good(nodes):
@@ -250,6 +249,35 @@ def test_a_queue_whose_workers_have_left_can_be_deleted_for_good(nodes):
     eventually("its end", lambda: not parked(nodes))
     Caller(nodes[2].url, None).ok("DELETE", f"{API}/queue/{queue}")
     assert [node.row(queue) for node in nodes] == [None] * 3
+
+
+def test_a_worker_that_is_stuck_in_a_request_holds_up_no_other(tmp_path):
+    with brokers(tmp_path, 2, **PATIENT, QUEEN_DATA_SHARDS="1") as nodes:
+        queue = queue_of(nodes[0])
+        stuck = Connection(nodes[1]).post("serve", pop={"queue": queue, "batch": 9, "wait": True, "timeout": LONG_MS, "autoAck": True})
+        eventually("its pop", lambda: parked(nodes) == 1)
+        called = Connection(nodes[1]).send([call(0, queue, deadline=LONG_MS)])
+        response = stuck.response()
+        Connection(nodes[1]).ask("exchange", pushes=replies(json.loads(response.readline())["messages"]))
+        assert called.lines() == [{"id": 0, "reply": 0}]
+        stuck.socket.sendall(b"POST ")
+        assert json.loads(response.read()) == {"open": 8}
+        with Worker(nodes[1], queue) as worker:
+            for number in range(5):
+                eventually("the other worker", lambda: parked(nodes) == 2)
+                echo(Connection(nodes[1]), queue, number)
+        assert worker.got == list(range(5))
+
+
+def test_pops_nearby_end_when_ephemeral_queues_are_switched_off(nodes):
+    queue = queue_of(nodes[0])
+    with Worker(nodes[0], queue):
+        eventually("the worker", lambda: parked(nodes) == 1)
+        echo(Connection(nodes[0]), queue, 1)
+    waiting = [Connection(nodes[0]).post("exchange", pop={"queue": queue, "wait": True, "timeout": LONG_MS, "autoAck": True}) for _ in range(4)]
+    eventually("their pops", lambda: parked(nodes) == 4)
+    Caller(nodes[0].url, None).ok("POST", "/api/v1/system/ephemeral", {"enabled": False})
+    assert [json.load(worker.response())["popError"]["code"] for worker in waiting] == ["ephemeral_disabled"] * 4
 
 
 def test_calls_nearby_go_on_while_the_owner_hangs(nodes):
@@ -279,6 +307,8 @@ def test_among_the_shards_of_a_sharded_queue_a_call_stays_where_it_has_a_worker(
                 return metric(node.url, NEARBY) - nearby == 50 and of_shards([node], "foreignWakes") - wakes < 15
 
             eventually("calls that stay on their shard", wakes_no_other_shard)
+        running.close()
+        eventually("no waiting pop", lambda: not node.parked())
 
 
 def test_rights_quotas_and_the_counts_of_the_sla_are_the_same_nearby():

@@ -133,9 +133,9 @@ impl KeptFeed {
     }
 
     #[inline]
-    pub(super) fn pause(&self) {
+    pub(super) fn update(&self, change: impl FnOnce(&mut Feed)) {
         if let Some(mut kept) = self.take() {
-            kept.feed.pause();
+            change(&mut kept.feed);
             self.set(Some(kept));
         }
     }

@@ -56,6 +56,9 @@ pub(crate) trait Pending {
     fn is_local(&self) -> bool {
         false
     }
+
+    /// It will not be polled for a while, and others must not wait for it meanwhile.
+    fn step_aside(&mut self) {}
 }
 
 /// The result of an operation.

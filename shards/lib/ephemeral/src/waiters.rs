@@ -65,11 +65,12 @@ impl Waiters {
         self.len() - self.parked_elsewhere
     }
 
-    /// Makes a new waiter one that only looks.
+    /// Makes a waiter one that only looks.
     pub(crate) fn set_look(&mut self, index: u32, is_parked_elsewhere: bool) {
         let waiter = &mut self.slab[index];
-        (waiter.is_look, waiter.is_parked_elsewhere) = (true, is_parked_elsewhere);
-        self.parked_elsewhere += u32::from(is_parked_elsewhere);
+        self.parked_elsewhere += u32::from(is_parked_elsewhere && !waiter.is_parked_elsewhere);
+        waiter.is_look = true;
+        waiter.is_parked_elsewhere |= is_parked_elsewhere;
     }
 
     pub(crate) fn get(&self, index: u32) -> &Waiter {

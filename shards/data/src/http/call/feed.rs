@@ -76,11 +76,10 @@ impl Feed {
         self.popping.take_if(|_| pop_has_to_wait);
     }
 
-    /// Adds credit. A pop that waits goes on unless the new one is for other messages.
+    /// Adds credit. A pop that waits goes on unless the new one is for other messages: a new one could overtake those on their way to it.
     pub(crate) fn renew(&mut self, pop: PopAsk, credit: u32, now_ms: Millis) {
         let is_same = |old: &PopAsk| {
             (&old.key, &old.partition, &old.group, old.auto_ack) == (&pop.key, &pop.partition, &pop.group, pop.auto_ack)
-                && pop.wait_ms >= old.wait_ms
         };
         self.popping.take_if(|_| !self.pop.as_ref().is_some_and(is_same));
         (self.ends_ms, self.credit, self.is_tried) = (now_ms + pop.wait_ms, self.credit.saturating_add(credit), false);
@@ -91,6 +90,17 @@ impl Feed {
     pub(crate) fn refuse(&mut self, error: ApiError) {
         self.stop();
         self.popping = Some(Operation::Ended(Some(Outcome::Refused(error))));
+    }
+
+    /// Says that the next poll has to wait for the client.
+    pub(crate) fn step_aside(&mut self) {
+        if let Some(Operation::Remote(pending)) = &mut self.popping {
+            pending.step_aside();
+        }
+    }
+
+    pub(crate) fn is_popping(&self) -> bool {
+        self.popping.is_some()
     }
 
     /// Takes the pop out of its queue until the next poll.

@@ -25,7 +25,7 @@ impl Connection {
         let (feed, mut lines) = (&mut kept.feed, ReplyLines::new(pending.frame.clone(), !pending.frame.http10));
         if feed.is_ping() {
             poll_fn(|cx| Poll::Ready(self.send_held_back(cx))).await?;
-            poll_fn(|cx| self.poll_flush(cx)).await?;
+            poll_fn(|cx| self.poll_flush_beside(cx, feed)).await?;
         }
         let mut delivered_bytes = 0;
         let passes_on = self.write_items(feed, &mut lines, &mut delivered_bytes).await;
@@ -40,15 +40,23 @@ impl Connection {
         Ok(())
     }
 
-    /// Something else comes before the next `serve`, so neither the pop nor the end of the last response can wait for that.
-    pub(super) fn pause_feed(&mut self, cx: &mut Context<'_>) -> Result<(), Abort> {
-        self.client.feed.pause();
+    /// The next `serve` is not there yet, so the end of the last response cannot wait for it.
+    pub(super) fn await_next_serve(&mut self, cx: &mut Context<'_>) -> Result<(), Abort> {
+        self.client.feed.update(Feed::step_aside);
         self.send_held_back(cx)
     }
 
     fn send_held_back(&mut self, cx: &mut Context<'_>) -> Result<(), Abort> {
         let held_back = std::mem::take(&mut self.held_back);
         if held_back.is_empty() { Ok(()) } else { self.with_out(cx, |_, out| out.append_raw(&held_back)) }
+    }
+
+    fn poll_flush_beside(&mut self, cx: &mut Context<'_>, feed: &mut Feed) -> Poll<Result<(), Abort>> {
+        let (is_deferred, flushed) = (self.unsent.is_deferred, self.poll_flush(cx));
+        if flushed.is_pending() && !is_deferred {
+            feed.step_aside();
+        }
+        flushed
     }
 
     fn may_pass_on(&self, lines: &ReplyLines) -> bool {
@@ -83,7 +91,7 @@ impl Connection {
             if let Some(passes_on) = passes_on {
                 return Ok(passes_on);
             }
-            poll_fn(|cx| self.poll_flush(cx)).await?;
+            poll_fn(|cx| self.poll_flush_beside(cx, feed)).await?;
             self.timer.activity = Activity::Serving;
             queen_coop::spend(units);
             rt::yield_if_spent().await;
@@ -132,7 +140,7 @@ impl Connection {
             }
         }
         // A connection only moves to another shard between two requests.
-        if self.affinity.has_move() && feed.is_pipelined() && lines.has_begun() {
+        if self.affinity.has_move() && feed.is_pipelined() && !feed.is_popping() && lines.has_begun() {
             feed.stop();
         }
         edge.last_owner.set(None);

@@ -50,7 +50,7 @@ use self::{
 use crate::{
     http::{
         Edge,
-        call::{Frame, HandlerOutcome, HeadNotes, PendingResponse, ResponseBuffer, Work, out::Unsent},
+        call::{Feed, Frame, HandlerOutcome, HeadNotes, PendingResponse, ResponseBuffer, Work, out::Unsent},
         client::Client,
         links::AdmittedLink,
         observe::is_probe,
@@ -214,7 +214,7 @@ impl Connection {
             match &self.next {
                 Next::Serve | Next::ServeLarge => {}
                 Next::AwaitResponse(pending) if matches!(pending.work, Work::Feed) => {}
-                _ => self.pause_feed(cx)?,
+                _ => self.await_next_serve(cx)?,
             }
             ready!(self.poll_flush(cx))?;
             match self.next {
@@ -441,6 +441,9 @@ impl Connection {
                     let (route, outcome) =
                         edge.handle(&request, notes, started, &self.stream, (&self.tenant, &self.client), out);
                     self.affinity.note(&edge);
+                    if !matches!(outcome, HandlerOutcome::Pending(PendingResponse { work: Work::Feed, .. })) {
+                        self.client.feed.update(Feed::pause);
+                    }
                     consumed += taken;
                     // The next request gets its own timeout. Only the pieces of one request share a timeout.
                     self.timer.activity = Activity::Serving;

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use queen_auth::Flow;
 use queen_wire::{body::parse_exchange, target::PopQuery};
 
 use super::pop::pop_ask;
@@ -37,6 +38,8 @@ impl Edge {
     fn renew_feed(&self, call: &Call<'_>, query: Option<&PopQuery<'_>>, feed: &mut Feed) -> Result<(), ApiError> {
         match (query, feed.pop()) {
             (Some(query), _) => feed.renew(pop_ask(&self.pop_request(call, query)?), query.batch, self.now_ms()),
+            // The quota is newer than the pop.
+            (None, Some(pop)) if pop.bytes_max.is_none() && call.guard.quota(Flow::Consume).is_some() => feed.stop(),
             (None, Some(pop)) => call.check_consumer(&pop.key.queue, pop.group.as_deref())?,
             (None, None) => {}
         }

@@ -17,7 +17,10 @@ use queen_wire::peer;
 use super::line::Line;
 use crate::{
     peers::{DEFAULT_PARTITION, Owner, Peers, convert, detours::Watcher, link::Link},
-    shard::protocol::{Answer, PopAsk},
+    shard::{
+        error::{ApiError, Code},
+        protocol::{Answer, PopAsk},
+    },
 };
 
 /// How long after its last call a line is still watched, and how often that is checked.
@@ -53,6 +56,8 @@ pub(super) enum Source {
 #[derive(Default)]
 pub(super) struct Watch {
     state: Cell<State>,
+    /// Why its pops may not wait any longer.
+    refusal: RefCell<Option<ApiError>>,
     found: RefCell<Option<Source>>,
     /// How many more pops may fetch from there now. Each that gets messages admits two.
     fetches: Cell<u32>,
@@ -94,6 +99,10 @@ impl Watch {
             rt::spawn_local(run(Rc::clone(peers), Rc::clone(line), owner, link)).detach();
         }
         line.watch.state.get() != State::Paused
+    }
+
+    pub(super) fn check_refusal(&self) -> Result<(), ApiError> {
+        self.refusal.borrow().clone().map_or(Ok(()), Err)
     }
 
     pub(super) fn has_messages(&self) -> bool {
@@ -161,8 +170,7 @@ async fn run(peers: Rc<Peers>, line: Rc<Line>, owner: Owner, link: Option<Rc<Lin
     let watched = async {
         let until_idle = async {
             rt::sleep(IDLE).await;
-            // A pop that is ready does not take its calls while its client does not read.
-            while line.spill(&peers).is_some() || !watch.is_idle(line.pops.get() > 0) {
+            while line.has_calls() || !watch.is_idle(line.pops.get() > 0) {
                 rt::sleep(IDLE).await;
             }
             true
@@ -186,6 +194,7 @@ async fn run(peers: Rc<Peers>, line: Rc<Line>, owner: Owner, link: Option<Rc<Lin
     });
     select(pin!(ended), pin!(spill(&peers, &line))).await;
     watch.state.set(State::Off);
+    watch.refusal.take();
     watch.found.take();
     watch.fetches.set(0);
     watch.fetches_ahead.set(0);
@@ -203,9 +212,14 @@ async fn look_out(peers: &Rc<Peers>, line: &Line, link: Option<Rc<Link>>) {
             let mut sent = link.ask(&request).ok()?;
             (poll_fn(|cx| sent.poll(cx)).await == Ok(peer::Answer::Coming)).then(|| Source::Owner(Rc::clone(link)))
         };
-        let here = peers
-            .look_at_shards(&pop)
-            .map(|(shard, answer)| matches!(answer, Answer::Looked { .. }).then_some(Source::Shard(shard)));
+        let here = peers.look_at_shards(&pop).map(|(shard, answer)| match answer {
+            Answer::Looked { .. } => Some(Source::Shard(shard)),
+            Answer::Refused(error) if matches!(error.code, Code::FeatureGated | Code::EphemeralDisabled) => {
+                watch.refusal.replace(Some(*error));
+                None
+            }
+            _ => None,
+        });
         let Some(source) = select(pin!(at_owner), here).await.factor_first().0 else { return };
         watch.found.replace(Some(source));
         watch.fetches.update(|fetches| fetches.max(1));

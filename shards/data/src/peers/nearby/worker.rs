@@ -73,10 +73,8 @@ impl Worker {
         let waits_in_line = |stage: &Stage| u64::from(matches!(stage, Stage::InLine(_)));
         self.peers.nearby.pops.update(|pops| pops + waits_in_line(&stage) - waits_in_line(&self.stage));
         self.stage = stage;
-        if !matches!(self.stage, Stage::InLine(_) | Stage::AtOwner(_))
-            && let Some(ticket) = self.ticket.take()
-        {
-            self.line.leave(ticket, self.pop.batch);
+        if !matches!(self.stage, Stage::InLine(_) | Stage::AtOwner(_)) {
+            self.step_aside();
         }
     }
 
@@ -154,6 +152,7 @@ impl Worker {
                 Some(_) => self.line.watch.end_fetch(false),
                 None => {}
             }
+            self.line.watch.check_refusal()?;
             self.wait()?;
         }
     }
@@ -197,6 +196,12 @@ impl Pending for Worker {
         // This cancels its wait at the owner.
         self.enter(Stage::Ended);
         Poll::Ready(outcome)
+    }
+
+    fn step_aside(&mut self) {
+        if let Some(ticket) = self.ticket.take() {
+            self.line.leave(ticket, self.pop.batch);
+        }
     }
 
     fn is_local(&self) -> bool {

@@ -7,7 +7,7 @@ use crate::Millis;
 use crate::delivery::Sink;
 use crate::part::{Part, WokenPops};
 use crate::partition::PushTime;
-use crate::types::{Limits, Looked, Pop, PopError, QueueOptions, WaiterId};
+use crate::types::{Limits, Looked, ParkId, Pop, PopError, QueueOptions, WaiterId};
 use crate::waiters::Waiter;
 
 impl Engine {
@@ -156,6 +156,11 @@ impl Engine {
             self.serve_group(queue, group, sink);
         }
         Ok(if self.waiters.find(park).is_some() { Looked::Parked(park) } else { Looked::Woken })
+    }
+
+    /// Has a look that was just parked at a part not count as parked either.
+    pub fn count_elsewhere(&mut self, look: ParkId) {
+        self.waiters.set_look(look.index, true);
     }
 
     /// When the first message that is available to a group in a partition was pushed.
