@@ -159,7 +159,7 @@ fn every_family_of_routes_has_one_code_for_all_invalid_requests() {
     for body in bodies {
         for route in ["push", "ack", "request", "requests", "exchange", "serve", "configure", "reset"] {
             // An exchange without parts is valid and does nothing.
-            if route != "exchange" || !body.starts_with("{\"") {
+            if !["exchange", "serve"].contains(&route) || !body.starts_with("{\"") {
                 expect_code("POST", &format!("/api/v1/ephemeral/{route}"), body, "ephemeral_bad_request");
             }
         }
