@@ -3,12 +3,13 @@
 
 readonly PYTHON="$TARGET/python/bin/python"
 readonly PYTHON_PACKAGES=(
-    "queen-mq==2.6.*" "rembus==0.8.*" "pytest==8.*" "pytest-xdist==3.*" "pytest-timeout==2.*" "openapi-spec-validator==0.*"
+    "queen-mq==2.6.*" "rembus==0.8.*" "pytest==9.*" "pytest-xdist==3.*" "pytest-timeout==2.*" "openapi-spec-validator==0.*"
     "confluent-kafka==2.16.*" "kafka-python==3.0.*" "aiokafka==0.15.*" "crc32c==2.*" "pyyaml==6.*" "opentelemetry-sdk==1.*"
-    "httptools==0.9.*" "msgspec==0.23.*" "flit_core>=3.11,<5"
+    "httptools==0.9.*" "msgspec==0.23.*" "flit_core==4.*"
 )
-# The package rembus needs it.
-readonly PYTHON_MINOR_MIN=11
+# As in .python-version. The package rembus needs orjson, whose wheel for 3.15 needs a newer glibc than Debian 12 has.
+readonly PYTHON_MINOR_MIN=14
+readonly NODE_MAJOR_MIN=26
 
 # Installs Debian packages, or says how.
 install_debian() {
@@ -36,20 +37,27 @@ need_packages() {
     ((${#missing[@]} == 0)) || install_debian "${missing[@]}"
 }
 
+# Debian's Python and Node.js are too old, so they are the user's to install.
+need_interpreters() {
+    python3 -c "import ensurepip, sys; sys.exit(sys.version_info < (3, $PYTHON_MINOR_MIN))" 2>/dev/null ||
+        fail "python3 has to be 3.$PYTHON_MINOR_MIN or newer, with venv and ensurepip; found: $(python3 --version 2>/dev/null || echo none)." \
+            "With pyenv, run: pyenv install 3.$PYTHON_MINOR_MIN"
+    node -e "process.exit(parseInt(process.versions.node) >= $NODE_MAJOR_MIN ? 0 : 1)" 2>/dev/null ||
+        fail "node has to be $NODE_MAJOR_MIN or newer; found: $(node --version 2>/dev/null || echo none). Install it from https://nodejs.org"
+    command -v npm >/dev/null || fail "npm is missing: it comes with Node.js from https://nodejs.org"
+}
+
 # need_debian TOOL...: the programs that ./test --all needs, and these.
 need_debian() {
     local missing=() tool
+    need_interpreters
     for tool; do command -v "$tool" >/dev/null || missing+=("$tool"); done
-    command -v python3 >/dev/null || missing+=(python3)
-    python3 -c 'import ensurepip, venv' 2>/dev/null || missing+=(python3-venv)
     command -v openssl >/dev/null || missing+=(openssl)
     command -v pgrep >/dev/null || missing+=(procps)
     command -v git >/dev/null || missing+=(git)
     command -v curl >/dev/null || missing+=(curl)
     command -v strace >/dev/null || missing+=(strace)
     command -v kcat >/dev/null || missing+=(kcat)
-    command -v node >/dev/null || missing+=(nodejs)
-    command -v npm >/dev/null || missing+=(npm)
     compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || missing+=(faketime)
     PATH="$PATH:/usr/sbin" command -v pgbouncer >/dev/null || missing+=(pgbouncer)
     PATH="$PATH:/usr/sbin" command -v haproxy >/dev/null || missing+=(haproxy)
@@ -57,21 +65,18 @@ need_debian() {
     ((${#missing[@]} == 0)) || install_debian "${missing[@]}"
 }
 
-# The published Python clients in an environment of their own, made once.
+# The published Python clients in an environment of their own, made again when Python or the list of packages changes.
 need_python() {
-    python3 -c "import sys; sys.exit(sys.version_info < (3, $PYTHON_MINOR_MIN))" ||
-        fail "$(python3 --version) is too old for the published clients: python3 has to be 3.$PYTHON_MINOR_MIN or newer"
+    local stamp="$TARGET/python/installed" wanted
+    wanted="$(python3 --version) ${PYTHON_PACKAGES[*]}"
     local works='import aiokafka, confluent_kafka, crc32c, flit_core, httptools, kafka, msgspec, openapi_spec_validator, opentelemetry.sdk.trace, pytest, pytest_timeout, queen, rembus, xdist, yaml; queen.Queen'
-    "$PYTHON" -c "$works" 2>/dev/null && return
+    [[ -f $stamp && $(<"$stamp") == "$wanted" ]] && "$PYTHON" -c "$works" 2>/dev/null && return
     say "installing ${PYTHON_PACKAGES[*]} below target/"
-    rm -rf "$TARGET/python"
-    # A distribution builds its Python with a profile. One that pyenv has built takes a third longer.
-    local python=/usr/bin/python3
-    $python -c "import ensurepip, sys; sys.exit(sys.version_info < (3, $PYTHON_MINOR_MIN))" 2>/dev/null || python=python3
-    $python -m venv "$TARGET/python"
+    python3 -m venv --clear "$TARGET/python"
     "$PYTHON" -m pip install --quiet --no-compile --disable-pip-version-check "${PYTHON_PACKAGES[@]}" ||
         fail "pip could not install ${PYTHON_PACKAGES[*]}"
     "$PYTHON" -c "$works" || fail "the published client does not import"
+    echo "$wanted" >"$stamp"
 }
 
 # need_conda PREFIX PROGRAM PACKAGE...: installs packages of conda-forge, unless PREFIX/bin has the program.
@@ -106,11 +111,12 @@ need_browser() {
 }
 
 # Brokers of the published package keep their tables in a DuckLake, and would download its extension.
+# An extension only loads into the DuckDB of its own version.
 need_rembus_broker() {
-    "$PYTHON" -m pip install --quiet --disable-pip-version-check duckdb==1.5.5 duckdb-extension-ducklake==1.5.5
+    "$PYTHON" -m pip install --quiet --disable-pip-version-check duckdb==2.0.0 duckdb-extension-ducklake==2.0.0
 }
 
-# From 1.21 on, Go fetches the newer toolchain that a module needs. Debian 12 has an older one.
+# The modules need Go 1.27. A Go from 1.21 on fetches that toolchain itself, but Debian 12 has 1.19.
 need_go() {
     command -v go >/dev/null && return
     need_conda "$TARGET/go" go go-nocgo
@@ -119,7 +125,6 @@ need_go() {
 
 need_kafka_clients() {
     need_go
-    command -v npm >/dev/null || install_debian npm
     tests/kafka/install || fail "could not install the Kafka clients"
 }
 
