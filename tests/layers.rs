@@ -41,7 +41,7 @@ const LOG_EXCEPTIONS: &[(&str, &str)] = &[
 /// The same for the modules of `http` in `shards/data`.
 const HTTP: &[&[&str]] = &[
     &["fields", "reply", "serial", "strict_body"],
-    &["answers"],
+    &["answers", "exchange"],
     &["routes"],
     &["audit", "browsers", "checklist", "guard", "ignored", "preconditions", "reference"],
     &["client"],

@@ -14,7 +14,7 @@ use queen_ids::TenantId;
 use queen_listener::{kafka::unix_ms, net::stream::Stream};
 use queen_model::leases::{Holder, truncated_name};
 
-use super::{call::Feed, guard::Guard, routes::Route};
+use super::{exchange::Feed, guard::Guard, routes::Route};
 use crate::shard::{
     Shard,
     calls::OpenCalls,

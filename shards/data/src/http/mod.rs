@@ -17,6 +17,7 @@ pub(crate) mod connection;
 pub(crate) mod dispatch;
 pub(crate) mod durable;
 pub(crate) mod ephemeral;
+mod exchange;
 pub(crate) mod features;
 pub(crate) mod fields;
 pub(crate) mod guard;

@@ -9,13 +9,12 @@ use queen_wire::{
     response::{self, ContentType},
 };
 
-use super::{
-    exchange::{append_error, append_error_members},
-    feed::FeedItem,
-    out::{Frame, ResponseBuffer, head},
-};
+use super::out::{Frame, ResponseBuffer, head};
 use crate::{
-    http::Edge,
+    http::{
+        Edge,
+        exchange::{FeedItem, append_error, append_error_members},
+    },
     shard::{calls::CallResult, pending::Outcome},
 };
 

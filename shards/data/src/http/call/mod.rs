@@ -1,8 +1,6 @@
 //! What handlers and connections share, below both: a handler gets a [`Call`], and either writes its response into the
 //! [`ResponseBuffer`] or returns a [`PendingResponse`], which the connection waits for.
 
-mod exchange;
-mod feed;
 mod head_notes;
 mod lines;
 pub(super) mod out;
@@ -17,8 +15,6 @@ use queen_runtime as rt;
 use queen_wire::{body::Context, http::Request, target::Query};
 
 pub(crate) use self::{
-    exchange::{Exchange, Part},
-    feed::{Feed, FeedItem},
     head_notes::HeadNotes,
     lines::ReplyLines,
     out::{Buffers, Extra, Frame, Mark, ResponseBuffer, empty},

@@ -11,11 +11,11 @@ use queen_wire::{
     response::{self, ContentType, Head},
 };
 
-use super::exchange::ExchangeResult;
 use crate::{
     http::{
         Edge,
         audit::AuditEntry,
+        exchange::ExchangeResult,
         reply::{Reply, append_results},
         routes::Route,
     },

@@ -9,13 +9,11 @@ use std::{
 use queen_ids::NoReplyReason;
 use queen_listener::slow::Cause;
 
-use super::{
-    exchange::{Exchange, ExchangeResult},
-    out::{Frame, ResponseBuffer},
-};
+use super::out::{Frame, ResponseBuffer};
 use crate::{
     http::{
         Edge,
+        exchange::{Exchange, ExchangeResult},
         reply::{Reply, ReplyReceiver},
         routes::{Route, Surface, Tag},
     },
@@ -148,7 +146,7 @@ pub(crate) enum Work {
     Exchange(Box<Exchange>),
     /// The connection's open calls. If their batch is pipelined, the next request ends the response.
     Calls { is_pipelined: bool },
-    /// The connection's [`Feed`](super::Feed).
+    /// The connection's [`Feed`](crate::http::exchange::Feed).
     Feed,
 }
 

@@ -13,7 +13,10 @@ use queen_runtime as rt;
 
 use super::{Abort, Connection, timeout::Activity};
 use crate::{
-    http::call::{Buffers, Feed, FeedItem, PendingResponse, ReplyLines, ResponseBuffer},
+    http::{
+        call::{Buffers, PendingResponse, ReplyLines, ResponseBuffer},
+        exchange::{Feed, FeedItem},
+    },
     shard::pending::Outcome,
 };
 

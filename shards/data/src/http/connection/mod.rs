@@ -50,8 +50,9 @@ use self::{
 use crate::{
     http::{
         Edge,
-        call::{Feed, Frame, HandlerOutcome, HeadNotes, PendingResponse, ResponseBuffer, Work, out::Unsent},
+        call::{Frame, HandlerOutcome, HeadNotes, PendingResponse, ResponseBuffer, Work, out::Unsent},
         client::Client,
+        exchange::Feed,
         links::AdmittedLink,
         observe::is_probe,
         routes::Route,

@@ -7,7 +7,10 @@ use queen_listener::{net::budget::Charge, slow::Cause};
 use queen_runtime as rt;
 
 use super::{Abort, Connection, timeout::Activity};
-use crate::http::call::{Buffers, Feed, ResponseBuffer, out};
+use crate::http::{
+    call::{Buffers, ResponseBuffer, out},
+    exchange::Feed,
+};
 
 impl Connection {
     /// Sends the responses in the shard's buffer, and buffers what the socket does not accept.

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     http::{
-        call::{Exchange, Part},
+        exchange::{Exchange, Part},
         handler::{ApiError, Call, Edge, Frame, HandlerOutcome, HandlerResult, PendingResponse, Route, WaitKind, Work},
     },
     shard::pending::{Operation, Outcome},

@@ -7,7 +7,7 @@ use queen_wire::{body::parse_exchange, target::PopQuery};
 
 use super::pop::pop_ask;
 use crate::http::{
-    call::{Exchange, Feed},
+    exchange::{Exchange, Feed},
     handler::{ApiError, Call, Edge, Frame, HandlerOutcome, HandlerResult, PendingResponse, Route, WaitKind, Work},
 };
 

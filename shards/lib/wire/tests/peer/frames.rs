@@ -98,7 +98,7 @@ fn a_pop_has_the_documented_layout() {
 
 #[test]
 fn unknown_types_and_kinds_are_not_errors() {
-    for tag in [0, 4, 6, 7, 63, 70, 72, 255] {
+    for tag in [0, 4, 6, 7, 63, 70, 73, 255] {
         assert_eq!(Frame::parse(tag, b"anything"), Ok(None), "{tag}");
     }
     let mut payload = vec![0, 0, 0, 9, 0b1000_0001];

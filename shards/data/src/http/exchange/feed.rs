@@ -9,7 +9,7 @@ use std::{
 use queen_ephemeral::{Millis, Pop};
 use queen_wire::body::ITEMS_MAX;
 
-use super::exchange::{Exchange, ExchangeResult};
+use super::{Exchange, ExchangeResult};
 use crate::shard::{
     error::ApiError,
     pending::{Operation, Outcome},

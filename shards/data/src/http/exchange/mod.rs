@@ -1,5 +1,7 @@
 //! A running exchange: its parts, which end at different times, and the response body that joins their results.
 
+mod feed;
+
 use std::{
     rc::Rc,
     task::{Context, Poll},
@@ -11,6 +13,7 @@ use futures_util::{
 };
 use queen_wire::json::write::{Value, member};
 
+pub(crate) use self::feed::{Feed, FeedItem};
 use crate::{
     http::{Edge, reply::append_results},
     shard::{
