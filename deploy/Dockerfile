@@ -1,7 +1,7 @@
 # The broker and the Kafka facade in one image: docs/operate/deploy.md. In the repository's root, run:
 #   docker build -f deploy/Dockerfile -t queen-mq .
 
-FROM docker.io/library/rust:1.95-trixie AS build
+FROM docker.io/library/rust:1.100-trixie AS build
 RUN apt-get update && apt-get install -y --no-install-recommends python3
 WORKDIR /source
 COPY . .

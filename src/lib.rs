@@ -40,7 +40,6 @@ use crate::settings::Program;
 static ALLOCATOR: Allocator = Allocator;
 
 /// The program `queen`. It is the facade if it is called as `queen kafka`, or by a link named `queen-kafka`.
-#[must_use]
 pub fn run_queen() -> ExitCode {
     match cli::program(env::args_os()) {
         (Program::Broker, arguments) => boot::run(arguments),
@@ -49,7 +48,6 @@ pub fn run_queen() -> ExitCode {
 }
 
 /// The program `queen-kafka`.
-#[must_use]
 pub fn run_queen_kafka() -> ExitCode {
     facade::run(env::args_os().skip(1).collect()).into()
 }

@@ -2,7 +2,7 @@
 
 use std::{fmt, io, sync::Arc};
 
-use rustls::{ClientConfig, ClientConnection, RootCertStore, crypto::ring, pki_types::ServerName};
+use rustls::{ClientConfig, ClientConnection, RootCertStore, pki_types::ServerName};
 
 /// The longest token that a broker takes.
 pub const TOKEN_BYTES_MAX: usize = 16 << 10;
@@ -18,7 +18,7 @@ impl Tls {
     /// TLS 1.3 or 1.2 to a server with this name, whose certificate comes from one of `roots`.
     #[must_use]
     pub fn new(roots: RootCertStore, name: ServerName<'static>) -> Self {
-        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let config = ClientConfig::builder_with_provider(queen_trust::provider())
             .with_safe_default_protocol_versions()
             .expect("ring supports them")
             .with_root_certificates(roots)

@@ -12,7 +12,6 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use queen_auth::{KeySet, KeySetError, SharedKeys};
 use queen_runtime::LogLimit;
-use rustls::crypto::ring;
 use rustls::pki_types::CertificateDer;
 use ureq::http::Uri;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
@@ -174,7 +173,7 @@ impl Source {
         let roots = roots.iter().map(|root| Certificate::from_der(root).to_owned());
         let tls = TlsConfig::builder()
             .root_certs(RootCerts::from(roots))
-            .unversioned_rustls_crypto_provider(Arc::new(ring::default_provider()));
+            .unversioned_rustls_crypto_provider(queen_trust::provider());
         let config = Agent::config_builder()
             .tls_config(tls.build())
             .https_only(is_encrypted(&url))

@@ -278,7 +278,7 @@ fn encrypted_issuer(
     let params = CertificateParams::new(vec!["127.0.0.1".into()]).expect("a name");
     let certificate = params.signed_by(&key, &authority).expect("a certificate");
     let key = PrivateKeyDer::try_from(key.serialize_der()).expect("a key");
-    let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ServerConfig::builder_with_provider(queen_trust::provider())
         .with_safe_default_protocol_versions()
         .expect("the default TLS versions")
         .with_no_client_auth()

@@ -15,7 +15,7 @@ use queen_wire::{
     mesh::{Identity, Secret},
     pem,
 };
-use rustls::{ClientConfig, RootCertStore, crypto::ring};
+use rustls::{ClientConfig, RootCertStore};
 
 use crate::settings::Settings;
 
@@ -95,7 +95,7 @@ pub(super) fn cluster(
 /// How to verify brokers whose port speaks TLS.
 pub(super) fn tls_to_peers(settings: &Settings) -> Result<Arc<ClientConfig>, ClusterError> {
     let roots = authorities(settings.mesh.peer_tls_ca.as_deref())?;
-    let tls = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let tls = ClientConfig::builder_with_provider(queen_trust::provider())
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_no_client_auth();

@@ -62,7 +62,6 @@ const COMMIT: &str = match option_env!("QUEEN_COMMIT") {
 /// The command `loadgen`. Its exit code is 0 if the run passed, 1 if a check or a limit failed, and 2 if the run was
 /// not possible. A run that passed but was interrupted ends with 128 plus the number of the signal, so that no script
 /// takes it for a complete one.
-#[must_use]
 pub fn main() -> ExitCode {
     let outcome = run();
     if let Some(cause) = queen_runtime::fallback_cause() {

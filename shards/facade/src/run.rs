@@ -25,7 +25,6 @@ const DRAIN_TICK: Duration = Duration::from_millis(5);
 /// calls `listening` once it accepts connections, and fails if it cannot open the port.
 ///
 /// Nothing in its signature is generic, so the listener is compiled in this crate and not in the caller's.
-#[must_use]
 pub fn run_facade(
     init: FacadeInit,
     stop: LocalBoxFuture<'static, ()>,

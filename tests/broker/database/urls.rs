@@ -105,7 +105,7 @@ fn a_direct_handshake_asks_for_the_protocol_of_postgresql() {
     let (database, certificates) = (Database::new(), Certificates::new());
     let [(_, chain), (_, key)] = certificates.settings();
     let chain = vec![CertificateDer::from_pem_file(chain).expect("a certificate")];
-    let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let config = ServerConfig::builder_with_provider(queen_trust::provider());
     let config = config.with_safe_default_protocol_versions().expect("TLS").with_no_client_auth();
     let mut config = config.with_single_cert(chain, PrivateKeyDer::from_pem_file(key).expect("a key")).expect("a pair");
     config.alpn_protocols = vec![b"postgresql".to_vec()];

@@ -28,7 +28,10 @@ fn has_room(broker: &Broker) -> bool {
 /// Waits until what `hold` sends has taken the room, and checks that it returns the room when it is dropped.
 fn assert_counts<T>(broker: &Broker, hold: impl Fn() -> T) {
     // The probe may have the room when the other arrives, which is refused then.
-    let held = eventually("a budget without room", || Some(hold()).filter(|_| (0..20).any(|_| !has_room(broker))));
+    let held = eventually("a budget without room", || {
+        let held = hold();
+        (0..20).any(|_| !has_room(broker)).then_some(held)
+    });
     assert_eq!(broker.connect().post("/api/v1/ack/batch", " ".repeat(100_000) + "{}").status, 200, "small ones pass");
     drop(held);
     wait_for_room(broker);

@@ -311,7 +311,7 @@ impl Reply {
         append_queue(&mut push, "{", &inbox, None);
         append(&mut push, r#","messages":[{"error":"#, error);
         push.extend_from_slice(b"}]}");
-        Self { push, inbox: Some(inbox).filter(|_| error.code != REPLY_REFUSED), goes_alone: false }
+        Self { push, inbox: (error.code != REPLY_REFUSED).then_some(inbox), goes_alone: false }
     }
 }
 

@@ -183,7 +183,7 @@ impl Peers {
     /// The id of the owner of a partition, if that is another node and this one does not stand in for it.
     fn remote_owner(&self, tenant: TenantId, queue: &str, partition: &str) -> Option<Arc<str>> {
         match self.owner_of(tenant, queue, partition) {
-            Owner::Remote(member) => Some(member.id).filter(|_| !self.has_diverted_calls(tenant, queue, partition)),
+            Owner::Remote(member) => (!self.has_diverted_calls(tenant, queue, partition)).then_some(member.id),
             Owner::Local | Owner::Pending => None,
         }
     }

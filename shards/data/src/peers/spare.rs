@@ -34,7 +34,7 @@ const DRAIN_MAX: Duration = Duration::from_secs(60);
 
 /// Connects the spare whenever it is needed. The caller drops this future to close it.
 pub(super) async fn maintain(peers: Rc<Peers>, first: Rc<Link>, spare: Rc<Link>) {
-    for turn in 0.. {
+    for turn in 0..=usize::MAX {
         if let Some(path) = choose_path(&peers, &first, turn).await {
             let on_up = || {
                 if let Path::Through(relay) = &path {

@@ -69,7 +69,7 @@ impl Rates {
         if limit.rate > 0 && units > 0 {
             let clock = self.clocks.get_or_insert_with(tenant, Default::default);
             let charged = |seen: u64| Some(seen.max(since_ns).saturating_add(limit.cost_ns(units)));
-            let _always_set = clock.value().fetch_update(Ordering::Relaxed, Ordering::Relaxed, charged);
+            let _always_set = clock.value().try_update(Ordering::Relaxed, Ordering::Relaxed, charged);
         }
     }
 
@@ -89,7 +89,7 @@ impl Rates {
     pub(crate) fn give_back(&self, tenant: TenantId, limit: RateLimit, units: u64) {
         if let Some(clock) = self.clocks.get(&tenant) {
             let returned = |seen: u64| Some(seen.saturating_sub(limit.cost_ns(units)));
-            let _always_set = clock.value().fetch_update(Ordering::Relaxed, Ordering::Relaxed, returned);
+            let _always_set = clock.value().try_update(Ordering::Relaxed, Ordering::Relaxed, returned);
         }
     }
 
@@ -106,7 +106,7 @@ impl Rates {
         let cost_ns = limit.cost_ns(units);
         let allowed_ns = now_ns.saturating_add(limit.tolerance_ns.saturating_sub(cost_ns));
         let charged = |seen: u64| (seen <= allowed_ns).then(|| seen.max(now_ns).saturating_add(cost_ns));
-        let taken = clock.fetch_update(Ordering::Relaxed, Ordering::Relaxed, charged);
+        let taken = clock.try_update(Ordering::Relaxed, Ordering::Relaxed, charged);
         taken.map(drop).map_err(|seen| (seen - allowed_ns).div_ceil(1_000_000))
     }
 }

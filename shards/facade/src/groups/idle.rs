@@ -38,7 +38,7 @@ pub(crate) async fn idle_groups(
         let aged = page.rows.iter().filter_map(|row| {
             let age = Duration::from_micros(u64::try_from(now_us - row.updated_us).ok()?);
             let is_overdue = with_offsets.is_some_and(|kept| age > kept);
-            Some((Group::read(&row.key, row.json())?.name, is_overdue)).filter(|_| is_overdue || age > without_offsets)
+            (is_overdue || age > without_offsets).then_some((Group::read(&row.key, row.json())?.name, is_overdue))
         });
         let aged = Vec::from_iter(aged);
         let prefixes = Vec::from_iter(aged.iter().map(|(name, _)| facade_keys::group_offsets_prefix(name)));

@@ -7,7 +7,6 @@ use queen_fabric::budget::Pool;
 use rustls::{
     ClientConfig, RootCertStore,
     client::{WebPkiServerVerifier, danger::ServerCertVerifier},
-    crypto::ring,
     pki_types::ServerName,
 };
 
@@ -150,13 +149,12 @@ impl QueenConfig {
 fn system_verifier() -> Result<Arc<dyn ServerCertVerifier>, QueenConfigError> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(queen_trust::system_authorities());
-    let verifier =
-        WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::new(ring::default_provider())).build();
+    let verifier = WebPkiServerVerifier::builder_with_provider(roots.into(), queen_trust::provider()).build();
     Ok(verifier.map_err(|_| QueenConfigError::NoRoots)?)
 }
 
 fn tls_config(verifier: Arc<dyn ServerCertVerifier>) -> Arc<ClientConfig> {
-    let mut config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let mut config = ClientConfig::builder_with_provider(queen_trust::provider())
         .with_safe_default_protocol_versions()
         .expect("ring supports them")
         .dangerous()

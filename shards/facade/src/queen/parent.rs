@@ -8,13 +8,13 @@ use std::sync::Arc;
 use rustls::{
     DigitallySignedStruct, Error, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature},
+    crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature},
     pki_types::{CertificateDer, ServerName, UnixTime},
 };
 
 /// Takes whichever certificate the broker has now, and checks that the broker has its key.
 pub(super) fn verifier() -> Arc<dyn ServerCertVerifier> {
-    Arc::new(Parent(ring::default_provider().signature_verification_algorithms))
+    Arc::new(Parent(queen_trust::provider().signature_verification_algorithms))
 }
 
 #[derive(Debug)]

@@ -73,7 +73,7 @@ impl Pool {
         let total = self.total();
         let share = |taken: u64| wanted.min(total.saturating_sub(taken));
         let before =
-            self.shared.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |taken| Some(taken + share(taken)));
+            self.shared.taken.try_update(Ordering::Relaxed, Ordering::Relaxed, |taken| Some(taken + share(taken)));
         match before {
             Ok(taken) | Err(taken) => share(taken),
         }
@@ -141,7 +141,7 @@ impl PoolPermit {
         if let (Some(pool), missing @ 1..) = (&self.pool, units.saturating_sub(self.units)) {
             // All or nothing: taking a part and giving it back could get others refused meanwhile.
             let grown = |taken: u64| taken.checked_add(missing).filter(|grown| *grown <= pool.total());
-            if pool.shared.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grown).is_ok() {
+            if pool.shared.taken.try_update(Ordering::Relaxed, Ordering::Relaxed, grown).is_ok() {
                 self.units = units;
             }
         }

@@ -131,7 +131,6 @@ pub fn leading_options(arguments: &[OsString]) -> usize {
 ///
 /// # Panics
 /// If it is none of them.
-#[must_use]
 pub fn run(matches: &ArgMatches) -> ExitCode {
     let matched = "clap has matched one of the commands";
     let (_, own) = matches.subcommand().expect(matched);

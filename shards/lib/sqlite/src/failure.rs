@@ -42,7 +42,7 @@ pub(crate) fn maintenance_failure(error: &rusqlite::Error) -> StoreFailure {
 /// goes on without the commit. But until the next one overwrites it, a restart finds it in the WAL and accepts it.
 pub(crate) fn unavailable(error: &rusqlite::Error, reason: Box<str>) -> StoreFailure {
     const AFTER_WRITING: [i32; 3] = [ffi::SQLITE_IOERR_FSYNC, ffi::SQLITE_IOERR_SHMSIZE, ffi::SQLITE_IOERR_SHMMAP];
-    if error.sqlite_error().is_some_and(|error| AFTER_WRITING.contains(&error.extended_code)) {
+    if error.sqlite_error().is_some_and(|error| AFTER_WRITING.contains(&error.extended_code.get())) {
         StoreFailure::InDoubt(format!("{reason}; the disk did not confirm the write, but it may be stored").into())
     } else {
         StoreFailure::Unavailable(reason)

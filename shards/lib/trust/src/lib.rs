@@ -1,10 +1,19 @@
-//! The certificate authorities that a TLS client trusts if no setting of its own names any.
+//! What TLS connections rely on: the provider of cryptography, and the certificate authorities of the system.
 
-use std::{env, fs, path::PathBuf};
+use std::{env, fs, path::PathBuf, sync::Arc};
 
 use queen_wire::pem;
-use rustls_pki_types::CertificateDer;
+use rustls::{crypto::CryptoProvider, pki_types::CertificateDer};
 
+/// The cryptography of all TLS connections.
+#[must_use]
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, but compiles much faster than aws-lc")]
+pub fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
+/// What a client trusts if no setting of its own names an authority.
+///
 /// Those of `SSL_CERT_FILE` and `SSL_CERT_DIR`, or else the system's. Logs what cannot be read. Blocks on the disk.
 #[must_use]
 pub fn system_authorities() -> Vec<CertificateDer<'static>> {

@@ -141,7 +141,7 @@ impl AuditEntry {
             body_bytes = self.body_bytes,
             "administrative request"
         );
-        self.finish_rest(Some(outcome).filter(|_| !is_refused));
+        self.finish_rest((!is_refused).then_some(outcome));
     }
 }
 

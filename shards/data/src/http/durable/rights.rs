@@ -70,7 +70,7 @@ impl Guard {
         if let Some(queue) = queue {
             return self.check(operation, Resource::Topic(queue)).map(|()| Clearance::default());
         }
-        Ok(Some(self.clearance()).filter(|_| !self.allows_on_all_queues(operation)).unwrap_or_default())
+        Ok(if self.allows_on_all_queues(operation) { Clearance::default() } else { self.clearance() })
     }
 
     /// Whether the caller may do this with every queue. It may pause.

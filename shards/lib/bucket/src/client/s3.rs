@@ -202,7 +202,7 @@ async fn current(client: &AmazonS3, path: &Path) -> Result<Option<(Bytes, Option
 }
 
 fn tls(roots: RootCertStore) -> ClientConfig {
-    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = ClientConfig::builder_with_provider(queen_trust::provider());
     let builder = builder.with_safe_default_protocol_versions().expect("ring has them");
     builder.with_root_certificates(roots).with_no_client_auth()
 }

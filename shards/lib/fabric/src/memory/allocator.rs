@@ -12,7 +12,7 @@ use std::{
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
-use libmimalloc_sys::mi_option_t;
+use libmimalloc_sys::{mi_option_arena_eager_commit, mi_option_page_commit_on_demand};
 use mimalloc::MiMalloc;
 use rustix::{
     mm::{self, MapFlags, MremapFlags, ProtFlags},
@@ -36,14 +36,9 @@ static POOLED_BYTES_MAX: AtomicUsize = AtomicUsize::new(usize::MAX);
 static FIT_TO_LIMIT: extern "C" fn() = fit_to_limit;
 
 extern "C" fn fit_to_limit() {
-    /// Options of mimalloc 3 that its bindings have no names for.
-    const ARENA_EAGER_COMMIT: mi_option_t = 4;
-    const PAGE_COMMIT_ON_DEMAND: mi_option_t = 40;
-    const _: () = assert!(libmimalloc_sys::_mi_option_last == 47, "check the numbers against mimalloc.h");
-
     if let Some(limit_bytes) = getrlimit(Resource::Data).current {
         POOLED_BYTES_MAX.store(usize::try_from(limit_bytes / MAPPINGS_MAX).unwrap_or(usize::MAX), Relaxed);
-        for (option, value) in [(ARENA_EAGER_COMMIT, 0), (PAGE_COMMIT_ON_DEMAND, 1)] {
+        for (option, value) in [(mi_option_arena_eager_commit, 0), (mi_option_page_commit_on_demand, 1)] {
             // SAFETY: the option exists. Options are plain numbers, and every block remembers how it was mapped, so
             // they may change at any time.
             unsafe { libmimalloc_sys::mi_option_set(option, value) };

@@ -13,11 +13,12 @@
 
 mod allocator;
 
-use std::{convert::Infallible, io, thread, time::Duration};
+use std::{convert::Infallible, ffi::c_long, io, thread, time::Duration};
 
 pub use self::allocator::{Allocator, has_data_limit};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
+use libmimalloc_sys::{mi_option_allow_thp, mi_option_arena_purge_immediate_size, mi_option_purge_delay};
 
 /// How often the thread purges.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -27,9 +28,10 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const SKIPPED_MAX: u32 = 4;
 const QUIET_CPU_TIME: Duration = Duration::from_millis(100);
 
-/// An option of mimalloc 3: after how long any thread that allocates may purge. Each purge starts that time anew.
-const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
-const PURGE_DELAY_MS: std::ffi::c_long = 60_000;
+/// After how long any thread that allocates may purge. Each purge starts that time anew.
+const PURGE_DELAY_MS: c_long = 60_000;
+/// The thread that frees a block of this size purges it itself. No block is that large.
+const PURGE_AT_ONCE_KIB: c_long = 1 << 30;
 
 /// Disables transparent huge pages for this process. Call it before the process has much memory.
 ///
@@ -38,6 +40,8 @@ const PURGE_DELAY_MS: std::ffi::c_long = 60_000;
 pub fn disable_huge_pages() {
     // If the kernel refuses, the process uses more memory and otherwise works the same.
     let _refused = rustix::thread::disable_transparent_huge_pages(true);
+    // SAFETY: the option exists, and is a plain number that may change at any time. With it on, mimalloc purges only whole huge pages.
+    unsafe { libmimalloc_sys::mi_option_set(mi_option_allow_thp, 0) };
 }
 
 /// Returns freed memory to the operating system within a few seconds, until it is dropped.
@@ -70,8 +74,12 @@ fn purge_until(dropped: &Receiver<Infallible>) {
     // SAFETY: any thread may call it, any number of times. The allocator does nothing for a thread that it does not
     // know, and this thread may never have allocated anything.
     unsafe { libmimalloc_sys::mi_thread_init() };
-    // SAFETY: the option exists, and is a plain number that may change at any time.
-    unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS) };
+    for (option, value) in
+        [(mi_option_purge_delay, PURGE_DELAY_MS), (mi_option_arena_purge_immediate_size, PURGE_AT_ONCE_KIB)]
+    {
+        // SAFETY: the option exists, and is a plain number that may change at any time.
+        unsafe { libmimalloc_sys::mi_option_set_default(option, value) };
+    }
     let (mut before, mut skipped) = (process_cpu_time(), 0);
     while dropped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
         let now = process_cpu_time();

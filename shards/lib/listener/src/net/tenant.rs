@@ -34,8 +34,7 @@ impl TenantCount {
     /// # Errors
     /// There are `limit` permits already.
     pub fn take(&self, limit: u64) -> Result<TenantPermit, AtLimit> {
-        let taken =
-            self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |held| (held < limit).then_some(held + 1));
+        let taken = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, |held| (held < limit).then_some(held + 1));
         taken.map(|_| TenantPermit(Arc::clone(&self.0))).map_err(|_| AtLimit(limit))
     }
 

@@ -15,7 +15,7 @@ use queen_runtime::parse_file;
 use queen_wire::pem::{self, shown_path};
 use rustls::{
     RootCertStore, ServerConfig, ServerConnection,
-    crypto::ring::{self, Ticketer},
+    crypto::ring::Ticketer,
     pki_types::{CertificateDer, PrivateKeyDer},
     server::{NoServerSessionStorage, WebPkiClientVerifier, danger::ClientCertVerifier},
 };
@@ -263,7 +263,7 @@ fn client_verifier(authorities: &Path) -> Result<Arc<dyn ClientCertVerifier>, St
     for certificate in parse_file(authorities, pem::certificates)? {
         roots.add(certificate).map_err(|_| "contains an invalid certificate")?;
     }
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::new(ring::default_provider()));
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), queen_trust::provider());
     verifier.allow_unauthenticated().build().map_err(|error| format!("cannot be used: {error}"))
 }
 
@@ -275,7 +275,7 @@ fn config(
     key: PrivateKeyDer<'static>,
     clients: Arc<dyn ClientCertVerifier>,
 ) -> Result<ServerConfig, rustls::Error> {
-    let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let mut config = ServerConfig::builder_with_provider(queen_trust::provider())
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(clients)
         .with_single_cert(chain, key)?;

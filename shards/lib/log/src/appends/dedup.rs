@@ -198,7 +198,7 @@ pub(crate) fn pack(hashes: &[u64]) -> Vec<u8> {
 /// Decodes hashes from the store.
 pub(crate) fn unpack(packed: &[u8]) -> Vec<u64> {
     coop::spend_bytes(packed.len());
-    packed.chunks_exact(8).map(|bytes| u64::from_le_bytes(bytes.try_into().expect("eight bytes"))).collect()
+    packed.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect()
 }
 
 #[cfg(test)]

@@ -162,7 +162,6 @@ impl Verdict {
 }
 
 /// Reports a wrong command line of `check`: its first line as the result, and all of it on stderr.
-#[must_use]
 pub fn refuse(usage: &str) -> ExitCode {
     let _ = writeln!(io::stderr(), "queen: {usage}");
     let summary = format!("wrong command line: {}", usage.lines().next().unwrap_or_default());

@@ -11,7 +11,7 @@ use std::{
     net::IpAddr,
     path::PathBuf,
     sync::{
-        Arc, Mutex, PoisonError,
+        Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
     thread,
@@ -182,7 +182,7 @@ impl Client {
         let roots = if is_encrypted(&url) { options::authorities(ca_file.as_deref())? } else { Vec::new() };
         let tls = TlsConfig::builder()
             .root_certs(RootCerts::from(roots.iter().map(|root| Certificate::from_der(root).to_owned())))
-            .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()));
+            .unversioned_rustls_crypto_provider(queen_trust::provider());
         let config = Agent::config_builder()
             .tls_config(tls.build())
             .proxy(Proxy::try_from_env().filter(|proxy| !is_local(&url) && !proxy.is_no_proxy(&url)))

@@ -10,7 +10,7 @@ use tokio_rustls::{
     client::TlsStream as RustlsStream,
     rustls::{
         AlertDescription, ClientConfig, Error,
-        crypto::{CryptoProvider, ring},
+        crypto::CryptoProvider,
         pki_types::{CertificateDer, ServerName},
         sign::{CertifiedKey, SingleCertAndKey},
         version::{TLS12, TLS13},
@@ -50,7 +50,7 @@ pub enum TlsError {
 
 /// The configuration of rustls. Blocks on the disk.
 pub(crate) fn client_config(tls: &TlsConfig) -> Result<Arc<ClientConfig>, TlsError> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = queen_trust::provider();
     // As in libpq, "require" checks the server's certificate if there is a file of trusted ones.
     let trust = match (tls.mode, tls.root_cert.as_deref()) {
         (SslMode::VerifyFull | SslMode::VerifyCa, file) | (SslMode::Require, file @ Some(_)) => {

@@ -28,7 +28,7 @@ pub(super) fn write(directory: &Path, name: &str) -> io::Result<String> {
 pub(super) fn expected(backup: &Path) -> io::Result<Option<Vec<u8>>> {
     match fs::read(backup.join(CHECKSUM_FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        read => Ok(Some(read?).filter(|_| !backup.join(BROKER_LOCK_FILE).exists())),
+        read => Ok((!backup.join(BROKER_LOCK_FILE).exists()).then_some(read?)),
     }
 }
 

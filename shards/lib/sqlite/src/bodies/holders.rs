@@ -3,7 +3,7 @@
 use queen_contracts::Feature;
 use rusqlite::{
     Connection, OptionalExtension, Result, ToSql, params,
-    types::{FromSql, FromSqlError, FromSqlResult, ToSqlOutput, ValueRef},
+    types::{Assign, FromSql, FromSqlError, FromSqlResult, ValueRef},
 };
 
 use crate::{queries::columns, sql::Sql};
@@ -35,8 +35,8 @@ impl State {
 }
 
 impl ToSql for State {
-    fn to_sql(&self) -> Result<ToSqlOutput<'_>> {
-        Ok(self.name().into())
+    fn to_sql(&self, parameter: Assign<'_>) -> Result<()> {
+        self.name().to_sql(parameter)
     }
 }
 

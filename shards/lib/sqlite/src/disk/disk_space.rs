@@ -317,7 +317,7 @@ pub(crate) fn is_full(dir: &Path) -> bool {
 pub(crate) fn is_disk_full(error: &rusqlite::Error) -> bool {
     // The second code is for the index of the WAL, which is a file too.
     error.sqlite_error_code() == Some(ErrorCode::DiskFull)
-        || error.sqlite_error().is_some_and(|error| error.extended_code == rusqlite::ffi::SQLITE_IOERR_SHMSIZE)
+        || error.sqlite_error().is_some_and(|error| error.extended_code.get() == rusqlite::ffi::SQLITE_IOERR_SHMSIZE)
 }
 
 /// Whether there is room for bytes that their job can do without. On a full disk they have to be few, and to leave half

@@ -138,7 +138,9 @@ impl WriteCache {
     /// If a sync has failed that cached commits needed too, as in [`serve_syncs`].
     pub(crate) fn failed(&self, error: &Error) {
         let has_unsynced = self.progress.requested.load(Ordering::SeqCst) > self.progress.done.load(Ordering::SeqCst);
-        if has_unsynced && error.sqlite_error().is_some_and(|error| error.extended_code == ffi::SQLITE_IOERR_FSYNC) {
+        if has_unsynced
+            && error.sqlite_error().is_some_and(|error| error.extended_code.get() == ffi::SQLITE_IOERR_FSYNC)
+        {
             give_up(error);
         }
     }

@@ -123,7 +123,7 @@ fn check(simd: impl Simd, block: &Block, levels: Levels, depth_max: u32) -> Opti
 fn follow(mut brackets: u64, opening: u64, curly: u64, levels: Levels, depth_max: u32) -> Result<(u64, Levels), u64> {
     let (Levels(mut open), mut into_object) = (levels, 0);
     while brackets != 0 {
-        let bracket = brackets & brackets.wrapping_neg();
+        let bracket = brackets.isolate_lowest_one();
         open = select_unpredictable(bracket & opening != 0, open << 1 | u64::from(bracket & curly != 0), open >> 1);
         if open.wrapping_sub(2) >= (2 << depth_max) - 2 {
             return Err(bracket);

@@ -32,7 +32,7 @@ pub(super) struct Usage {
 
 impl Usage {
     fn add_group(&self, groups_max: u64) -> bool {
-        self.groups.fetch_update(Relaxed, Relaxed, |groups| (groups < groups_max).then_some(groups + 1)).is_ok()
+        self.groups.try_update(Relaxed, Relaxed, |groups| (groups < groups_max).then_some(groups + 1)).is_ok()
     }
 
     fn count_memory(&self, before_bytes: u64, now_bytes: u64) {

@@ -40,7 +40,7 @@ pub fn authorize(
     key: &str,
     key_use: KeyUse<'_>,
 ) -> Option<Result<(), Forbidden>> {
-    let (need, other) = needs(Some(key).filter(|_| namespace == NAMESPACE)?, key_use)?;
+    let (need, other) = needs((namespace == NAMESPACE).then_some(key)?, key_use)?;
     Some([need].into_iter().chain(other).try_for_each(|need| need.check(rights, access)))
 }
 
