@@ -4,6 +4,7 @@ package queen
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -50,12 +51,12 @@ func newAddress(text string, config *tls.Config, connectMax time.Duration) (*add
 	case config != nil && parts.Scheme == "http":
 		return nil, invalid("TLS is given, but %q is not https://", text)
 	default:
-		a.network, a.endpoint = "tcp", net.JoinHostPort(parts.Hostname(), or(parts.Port(), port))
+		a.network, a.endpoint = "tcp", net.JoinHostPort(parts.Hostname(), cmp.Or(parts.Port(), port))
 		a.host, a.root = parts.Host, strings.TrimRight(parts.EscapedPath(), "/")
 	}
 	if parts.Scheme == "https" {
-		a.tls = or(config, &tls.Config{}).Clone()
-		a.tls.ServerName, a.tls.NextProtos = or(a.tls.ServerName, parts.Hostname()), nil
+		a.tls = cmp.Or(config, &tls.Config{}).Clone()
+		a.tls.ServerName, a.tls.NextProtos = cmp.Or(a.tls.ServerName, parts.Hostname()), nil
 	}
 	a.transport = &http.Transport{
 		DialContext:         func(ctx context.Context, _, _ string) (net.Conn, error) { return a.dial(ctx) },
@@ -81,8 +82,8 @@ func (a *address) dial(ctx context.Context) (net.Conn, error) {
 		return secured, nil
 	}
 	conn.Close()
-	var broken *net.OpError
-	if ctx.Err() != nil || errors.Is(err, io.EOF) || (errors.As(err, &broken) && broken.Op != "remote error") {
+	broken, isBroken := errors.AsType[*net.OpError](err)
+	if ctx.Err() != nil || errors.Is(err, io.EOF) || (isBroken && broken.Op != "remote error") {
 		return nil, fail("unreachable", "%s: %w", a.url, err)
 	}
 	return nil, fail("tls", "%s: %w", a.url, err)

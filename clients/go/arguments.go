@@ -8,14 +8,6 @@ import (
 	"time"
 )
 
-// or returns the value, unless that is zero.
-func or[T comparable](value, otherwise T) T {
-	if value == *new(T) {
-		return otherwise
-	}
-	return value
-}
-
 func orZero[T any](options *T) (value T) {
 	if options != nil {
 		value = *options

@@ -3,6 +3,7 @@
 package queen
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -69,7 +70,7 @@ type request struct {
 // do sends a request, retries it as far as that is safe, and returns the body of a 2xx response.
 func (b *brokers) do(ctx context.Context, r request) ([]byte, error) {
 	now := time.Now()
-	waitEnd, deadline := now.Add(r.wait), or(r.deadline, now.Add(b.timeout)).Add(r.wait)
+	waitEnd, deadline := now.Add(r.wait), cmp.Or(r.deadline, now.Add(b.timeout)).Add(r.wait)
 	// After an attempt with an unknown outcome, the error must not say that nothing was sent.
 	var doubt error
 	last, failures, hasRenewed := r.earlier, 0, false
@@ -78,7 +79,7 @@ func (b *brokers) do(ctx context.Context, r request) ([]byte, error) {
 	}
 	for ; ctx.Err() == nil; now = time.Now() {
 		if !now.Before(deadline) {
-			return nil, or(or(doubt, last), fail("unreachable", "no connection took the request before its timeout"))
+			return nil, cmp.Or(doubt, last, fail("unreachable", "no connection took the request before its timeout"))
 		}
 		if r.isPop {
 			// The attempts of a pop share one wait.
@@ -105,10 +106,10 @@ func (b *brokers) do(ctx context.Context, r request) ([]byte, error) {
 		failures++
 		pause := b.backoff(failures, err)
 		if time.Until(deadline) <= pause || r.isSingle || (doubt != nil && !r.isRepeatable) || !b.sleep(ctx, pause, r.stop) {
-			return nil, or(doubt, err)
+			return nil, cmp.Or(doubt, err)
 		}
 	}
-	return nil, cancelled(ctx, or(doubt, last))
+	return nil, cancelled(ctx, cmp.Or(doubt, last))
 }
 
 // scope is what ends an attempt early: its time limit, a silent broker, or the end of the client.
@@ -119,7 +120,7 @@ type scope struct {
 }
 
 func newScope(ctx context.Context, a *address, isMovable bool) *scope {
-	s := &scope{wait: wait{address: a, isMovable: isMovable}}
+	s := &scope{address: a, isMovable: isMovable}
 	if isMovable {
 		s.silenceMax = popsSilence
 	}
@@ -234,7 +235,7 @@ func (b *brokers) backoff(failures int, err error) time.Duration {
 		return never
 	}
 	rounds := time.Duration(failures / len(b.addresses))
-	return or(detail(err).RetryAfter, time.Duration(float64(min(backoffMax, backoffFirst*rounds*rounds))*b.jitter))
+	return cmp.Or(detail(err).RetryAfter, time.Duration(float64(min(backoffMax, backoffFirst*rounds*rounds))*b.jitter))
 }
 
 // sleep ends early with the context or the client. It returns false if `stop` has ended it.

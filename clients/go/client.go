@@ -5,11 +5,12 @@
 package queen
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"log/slog"
 	"maps"
-	"math/rand"
+	"math/rand/v2"
 	"net/http"
 	"strings"
 	"sync"
@@ -70,10 +71,10 @@ func New(urls []string, options *Options) (*Client, error) {
 	if len(urls) == 0 {
 		return nil, invalid("there is no URL")
 	}
-	if err := or(checkDuration("Timeout", o.Timeout, waitMax), checkDuration("Deadline", o.Deadline, waitMax)); err != nil {
+	if err := cmp.Or(checkDuration("Timeout", o.Timeout, waitMax), checkDuration("Deadline", o.Deadline, waitMax)); err != nil {
 		return nil, err
 	}
-	b := &brokers{timeout: or(o.Timeout, 30*time.Second), log: or(o.Logger, slog.Default()), jitter: 0.5 + rand.Float64()/2, waits: map[*wait]struct{}{}}
+	b := &brokers{timeout: cmp.Or(o.Timeout, 30*time.Second), log: cmp.Or(o.Logger, slog.Default()), jitter: 0.5 + rand.Float64()/2, waits: map[*wait]struct{}{}}
 	for _, url := range urls {
 		a, err := newAddress(url, o.TLS, min(connectMax, b.timeout/attemptsPerTimeout))
 		if err != nil {
@@ -104,7 +105,7 @@ func New(urls []string, options *Options) (*Client, error) {
 		b.changes = make(chan [2]string, changesMax)
 		go b.reportChanges(o.OnBrokerChange)
 	}
-	c := &Client{brokers: b, deadline: or(o.Deadline, b.timeout), headersHook: o.Headers, pusher: newPusher(b), posts: make(chan struct{}, postsMax)}
+	c := &Client{brokers: b, deadline: cmp.Or(o.Deadline, b.timeout), headersHook: o.Headers, pusher: newPusher(b), posts: make(chan struct{}, postsMax)}
 	c.small, c.large = newPool(b, false), newPool(b, true)
 	c.working, c.stopWorkers = context.WithCancel(context.Background())
 	return c, nil

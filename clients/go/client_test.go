@@ -183,10 +183,9 @@ func TestCallsThatGiveUpAtAnyMomentLeaveOthersTheirOwnReplies(t *testing.T) {
 	client, queue := connect(t, Options{})
 	go client.Serve(background, queue, func(_ context.Context, r *Request) (any, error) { return r.Payload, nil }, nil)
 	var callers sync.WaitGroup
-	for caller := 0; caller < 16; caller++ {
-		callers.Add(1)
-		go func(first int) {
-			defer callers.Done()
+	for caller := range 16 {
+		first := caller * 100
+		callers.Go(func() {
 			for number := first; number < first+100; number++ {
 				ctx, cancel := context.WithCancel(background)
 				if number%2 == 0 {
@@ -198,7 +197,7 @@ func TestCallsThatGiveUpAtAnyMomentLeaveOthersTheirOwnReplies(t *testing.T) {
 				}
 				cancel()
 			}
-		}(caller * 100)
+		})
 	}
 	callers.Wait()
 }

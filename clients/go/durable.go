@@ -3,6 +3,7 @@
 package queen
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -55,7 +56,7 @@ func (c *Client) Transaction(ctx context.Context, t Transaction) (results []json
 		if response.Reason == "ack_rejected" {
 			response.Reason = "lease_lost"
 		}
-		return fail(or(response.Reason, "bad_response"), "%s", response.Error)
+		return fail(cmp.Or(response.Reason, "bad_response"), "%s", response.Error)
 	})
 	if err != nil {
 		return nil, err
@@ -120,7 +121,7 @@ type DeadLettersOptions struct {
 // DeadLetters lists a queue's newest dead letters.
 func (c *Client) DeadLetters(ctx context.Context, queue string, options *DeadLettersOptions) (letters []DeadLetter, err error) {
 	o := orZero(options)
-	if err := or(checkQueue(queue), checkCount("Limit", o.Limit, lettersMax)); err != nil {
+	if err := cmp.Or(checkQueue(queue), checkCount("Limit", o.Limit, lettersMax)); err != nil {
 		return nil, err
 	}
 	var result struct {
@@ -130,7 +131,7 @@ func (c *Client) DeadLetters(ctx context.Context, queue string, options *DeadLet
 			Headers                                    storedHeaders
 		}
 	}
-	target := fmt.Sprintf("dlq?limit=%d", or(o.Limit, 100)) + parameter("queue", queue) + parameter("consumerGroup", o.Group)
+	target := fmt.Sprintf("dlq?limit=%d", cmp.Or(o.Limit, 100)) + parameter("queue", queue) + parameter("consumerGroup", o.Group)
 	if err := c.fetch(ctx, request{method: http.MethodGet, target: target, isRepeatable: true}, &result); err != nil {
 		return nil, err
 	}

@@ -21,7 +21,7 @@ var (
 	ErrStopTimeout  = errors.New("the worker has stopped, and its handlers did not finish in time")
 )
 
-// Error is the error of any operation. Find it with [errors.As].
+// Error is the error of any operation. Find it with [errors.AsType].
 type Error struct {
 	// Code is the broker's error code, or one of the client's own, which the README lists.
 	Code    string
@@ -45,7 +45,7 @@ func (e *Error) Error() string { return e.Code + ": " + e.Message }
 // Unwrap returns the cause, if there is one: a [*WorkerError], or the error of a context, the network or the token function.
 func (e *Error) Unwrap() error { return e.cause }
 
-// WorkerError is a worker's own error. A [ServeHandler] returns it, and its caller finds it with [errors.As].
+// WorkerError is a worker's own error. A [ServeHandler] returns it, and its caller finds it with [errors.AsType].
 type WorkerError struct {
 	// Code is for programs, and must not be empty.
 	Code    string `json:"code"`
@@ -74,8 +74,7 @@ func cancelled(ctx context.Context, last error) error {
 
 // detail is never nil.
 func detail(err error) *Error {
-	var found *Error
-	if errors.As(err, &found) && found != nil {
+	if found, _ := errors.AsType[*Error](err); found != nil {
 		return found
 	}
 	return &Error{}

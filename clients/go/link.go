@@ -5,6 +5,7 @@ package queen
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"io"
 	"math"
@@ -101,7 +102,7 @@ func (l *link) readLines(b *brokers, buffer []byte, onLines func([]byte)) (isLas
 	}
 	if response.StatusCode != 200 {
 		body, err := readBody(response)
-		return response.Close, or(b.heard(l.address, response, body), unexpected(body)), err
+		return response.Close, cmp.Or(b.heard(l.address, response, body), unexpected(body)), err
 	}
 	_ = b.heard(l.address, response, nil) // It returns no error for the status 200.
 	for err == nil {

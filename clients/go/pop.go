@@ -3,6 +3,7 @@
 package queen
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -53,14 +54,14 @@ type PopOptions struct {
 // Pop leases messages of one partition of a durable queue. A new group starts at the oldest message.
 func (c *Client) Pop(ctx context.Context, queue string, options *PopOptions) ([]*Message, error) {
 	o := orZero(options)
-	if err := or(checkPop(queue, o.Batch, o.Wait), checkLease(o.Lease)); err != nil {
+	if err := cmp.Or(checkPop(queue, o.Batch, o.Wait), checkLease(o.Lease)); err != nil {
 		return nil, err
 	}
 	return c.pop(ctx, queue, o, nil)
 }
 
 func checkPop(queue string, batch int, wait time.Duration) error {
-	return or(checkQueue(queue), or(checkCount("Batch", batch, batchMax), checkDuration("Wait", wait, waitMax)))
+	return cmp.Or(checkQueue(queue), checkCount("Batch", batch, batchMax), checkDuration("Wait", wait, waitMax))
 }
 
 func (c *Client) pop(ctx context.Context, queue string, o PopOptions, stop <-chan struct{}) (messages []*Message, err error) {
@@ -68,7 +69,7 @@ func (c *Client) pop(ctx context.Context, queue string, o PopOptions, stop <-cha
 	if o.Partition != "" {
 		target += "/partition/" + escape(o.Partition)
 	}
-	target += fmt.Sprintf("?batch=%d", or(o.Batch, 1))
+	target += fmt.Sprintf("?batch=%d", cmp.Or(o.Batch, 1))
 	if o.Group != "" {
 		target += parameter("consumerGroup", o.Group) + "&subscriptionMode=all"
 	}
@@ -130,7 +131,7 @@ func (c *Client) PopEphemeral(ctx context.Context, queue string, options *PopEph
 	if err := checkPop(queue, o.Batch, o.Wait); err != nil {
 		return nil, err
 	}
-	target := fmt.Sprintf("ephemeral/pop?batch=%d&autoAck=%t", or(o.Batch, 1), o.AutoAck) +
+	target := fmt.Sprintf("ephemeral/pop?batch=%d&autoAck=%t", cmp.Or(o.Batch, 1), o.AutoAck) +
 		parameter("queue", queue) + parameter("group", o.Group) + parameter("partition", o.Partition)
 	var result struct{ Messages []Message }
 	r := request{method: http.MethodGet, target: target, isPop: true, isRepeatable: !o.AutoAck, isMovable: !o.AutoAck && o.Wait > 0, wait: o.Wait}
@@ -180,7 +181,7 @@ func (c *Client) ack(ctx context.Context, message *Message, status string, o Nac
 		}
 		err := c.post(ctx, "ack", ackOf(message, status, o), &results, true)
 		if err == nil && !results[0].Success {
-			return fail("lease_lost", "%s", or(results[0].Error, "the lease has ended"))
+			return fail("lease_lost", "%s", cmp.Or(results[0].Error, "the lease has ended"))
 		}
 		return err
 	})

@@ -3,11 +3,12 @@
 package queen
 
 import (
+	"cmp"
 	"context"
-	"crypto/rand"
 	"fmt"
 	"time"
 	"unicode/utf8"
+	"uuid"
 )
 
 const (
@@ -156,7 +157,7 @@ func (p Push) encode() ([]byte, error) {
 
 func (p Push) encodeTimer(key string) ([]byte, error) {
 	payload, err := appendJSON(nil, p.Payload)
-	if err = or(err, checkDuration("the delay", p.Delay, delayMax)); err != nil {
+	if err = cmp.Or(err, checkDuration("the delay", p.Delay, delayMax)); err != nil {
 		return nil, err
 	}
 	timer := given(object{"op": "schedule", "queue": p.Queue, "timerKey": key, "partition": p.Partition, "txn": p.TransactionID})
@@ -168,12 +169,4 @@ func (p Push) encodeTimer(key string) ([]byte, error) {
 }
 
 // newID returns a UUID of version 7. The broker deduplicates ids that begin with their time without reading its store.
-func newID() string {
-	var random [10]byte
-	if _, err := rand.Read(random[:]); err != nil {
-		panic(err)
-	}
-	random[0], random[2] = random[0]&0x0f|0x70, random[2]&0x3f|0x80
-	nowMs := time.Now().UnixMilli()
-	return fmt.Sprintf("%08x-%04x-%x-%x-%x", nowMs>>16, nowMs&0xffff, random[:2], random[2:4], random[4:])
-}
+func newID() string { return uuid.NewV7().String() }

@@ -6,6 +6,7 @@
 package queen
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"runtime"
@@ -70,7 +71,7 @@ func (p *pusher) push(ctx context.Context, queue string, encoded []byte) error {
 func (p *pusher) pushInOrder(ctx context.Context, queue string, items [][]byte) error {
 	results, err := p.send(ctx, items, request{})
 	for _, result := range results {
-		err = or(err, p.errorOf(queue, result))
+		err = cmp.Or(err, p.errorOf(queue, result))
 	}
 	return err
 }
@@ -164,7 +165,7 @@ func (p *pusher) send(ctx context.Context, items [][]byte, r request) (results [
 
 func (p *pusher) errorOf(queue string, result pushResult) error {
 	if result.Status != "queued" && result.Status != "duplicate" && result.Status != "buffered" {
-		return fail(or(result.Code, "bad_response"), "the push has the status %q", result.Status)
+		return fail(cmp.Or(result.Code, "bad_response"), "the push has the status %q", result.Status)
 	}
 	p.warn(queue, result.Warning)
 	return nil

@@ -5,6 +5,7 @@ package queen
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"net/http"
@@ -46,11 +47,11 @@ func (c *Client) Serve(ctx context.Context, queue string, handler ServeHandler, 
 	if handler == nil {
 		return invalid("the handler is nil")
 	}
-	if err := or(checkQueue(queue), checkCount("Concurrency", o.Concurrency, batchMax)); err != nil {
+	if err := cmp.Or(checkQueue(queue), checkCount("Concurrency", o.Concurrency, batchMax)); err != nil {
 		return err
 	}
 	pop, _ := appendJSON(nil, given(object{"queue": queue, "partition": o.Partition, "wait": true, "timeout": milliseconds(popWait), "autoAck": true}))
-	s := &server{brokers: c.brokers, queue: queue, handler: handler, concurrency: or(o.Concurrency, 64), batchMax: 1}
+	s := &server{brokers: c.brokers, queue: queue, handler: handler, concurrency: cmp.Or(o.Concurrency, 64), batchMax: 1}
 	s.popMembers, s.progress.L = pop[1:len(pop)-1], &s.mu
 	return c.runWorker(ctx, s.serve)
 }
@@ -222,7 +223,7 @@ func (e *exchanged) parse(body []byte, arrived time.Time) {
 	earlier := len(e.requests)
 	errorOf := func(text []byte) error {
 		var it outcome
-		return or(decode(text, &it), error(it.asError()))
+		return cmp.Or(decode(text, &it), error(it.asError()))
 	}
 	isValid := split(body, func(name, value []byte) {
 		switch string(name) {
@@ -321,8 +322,8 @@ func (s *server) onAllStarted(waited time.Duration) {
 func (s *server) encodeReply(r *Request, payload any, failure error) ([]byte, error) {
 	member := `{"payload":`
 	if failure != nil {
-		var own *WorkerError
-		if !errors.As(failure, &own) || own.Code == "" {
+		own, isOwn := errors.AsType[*WorkerError](failure)
+		if !isOwn || own.Code == "" {
 			return nil, failure
 		}
 		member, payload = `{"error":`, own

@@ -4,6 +4,7 @@
 package queen
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"time"
@@ -82,7 +83,7 @@ func (b *brokers) silenceLimits() map[*address]time.Duration {
 	limits := map[*address]time.Duration{}
 	for w := range b.waits {
 		if w.silenceMax > 0 && b.life.Err() == nil && (w.isMovable || w.address == b.current.Load()) {
-			limits[w.address] = min(or(limits[w.address], never), w.silenceMax)
+			limits[w.address] = min(cmp.Or(limits[w.address], never), w.silenceMax)
 		}
 	}
 	b.isWatching = len(limits) > 0

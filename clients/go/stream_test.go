@@ -69,16 +69,14 @@ func TestUnevenHandlersTakeOneConnectionAndAboutOneRequestForEachCall(t *testing
 		return number, err
 	}, nil)
 	var all sync.WaitGroup
-	for first := 0; first < callers; first++ {
-		all.Add(1)
-		go func(number int) {
-			defer all.Done()
+	for number := range callers {
+		all.Go(func() {
 			for reply := 0; number < calls; number += callers {
 				if err := caller.Call(background, queue, number, &reply, nil); err != nil || reply != number {
 					t.Errorf("call %d got %d, %v", number, reply, err)
 				}
 			}
-		}(first)
+		})
 	}
 	all.Wait()
 	caller.Close()
@@ -98,7 +96,6 @@ func TestAReplyThatAStreamHasNotServedGoesAgainByExchange(t *testing.T) {
 		"refused": chunk("{\"open\":0}\n") + chunk("") + response(429, ""),
 		"stopped": chunk("{\"stopping\":true}\n") + chunk(""),
 	} {
-		end := end
 		t.Run(name, func(t *testing.T) {
 			var again atomic.Int32
 			worker, queue := connect(t, Options{}, listen(t, func(conn net.Conn) {

@@ -3,6 +3,7 @@
 package queen
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -37,10 +38,10 @@ func (c *Client) Work(ctx context.Context, queue string, handler WorkHandler, op
 	if handler == nil || o.TimeLimit < 0 {
 		return invalid("the handler is nil, or TimeLimit is negative")
 	}
-	if err := or(checkQueue(queue), or(checkCount("Concurrency", o.Concurrency, batchMax), checkLease(o.Lease))); err != nil {
+	if err := cmp.Or(checkQueue(queue), checkCount("Concurrency", o.Concurrency, batchMax), checkLease(o.Lease)); err != nil {
 		return err
 	}
-	o.Concurrency, o.Lease = or(o.Concurrency, 1), or(o.Lease, 30*time.Second)
+	o.Concurrency, o.Lease = cmp.Or(o.Concurrency, 1), cmp.Or(o.Lease, 30*time.Second)
 	w := &consumer{client: c, WorkOptions: o, queue: queue, handler: handler, slots: make(chan struct{}, o.Concurrency+overdueHandlersMax)}
 	return c.runWorker(ctx, func(run, stop context.Context) (err error) {
 		stop, cancel := context.WithCancel(stop)
@@ -50,7 +51,7 @@ func (c *Client) Work(ctx context.Context, queue string, handler WorkHandler, op
 			go func() { done <- w.popUntil(run, stop) }()
 		}
 		for loop := 0; loop < o.Concurrency; loop++ {
-			err = or(err, <-done)
+			err = cmp.Or(err, <-done)
 			cancel()
 		}
 		return err

@@ -3,6 +3,7 @@
 package queen
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -57,7 +58,7 @@ func (b *brokers) outlive(stop context.Context, err error, queue string, isFirst
 	}
 	b.log.Warn("cannot pop, and keeps trying", "queue", queue, "error", err)
 	if !hasCode(err, "timeout") && !(isFirst && hasCode(err, "connection_lost")) {
-		b.sleep(stop, or(detail(err).RetryAfter, popPause), nil)
+		b.sleep(stop, cmp.Or(detail(err).RetryAfter, popPause), nil)
 	}
 	return nil
 }

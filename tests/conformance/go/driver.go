@@ -215,15 +215,15 @@ func run(ctx context.Context, c *command) {
 		emit(object{"id": c.ID, "ok": value})
 		return
 	}
-	var failure *queen.Error
-	if !errors.As(err, &failure) {
+	failure, ok := errors.AsType[*queen.Error](err)
+	if !ok {
 		log.Fatalf("%v is no *queen.Error", err)
 	}
 	members := object{"code": failure.Code, "message": failure.Message}
 	if failure.Reason != "" {
 		members["reason"] = failure.Reason
 	}
-	if own := new(queen.WorkerError); errors.As(err, &own) {
+	if own, ok := errors.AsType[*queen.WorkerError](err); ok {
 		members["workerCode"] = own.Code
 	}
 	emit(object{"id": c.ID, "error": members})

@@ -1,6 +1,6 @@
 module queen.invalid/conformance
 
-go 1.21
+go 1.27.0
 
 require queen.invalid/queen v0.0.0
 
