@@ -1,6 +1,6 @@
 // Who is in the room: everybody there says so again and again, and the broker forgets what is older than a second.
 //
-// Start a broker, then run `node examples/presence.mjs` (Node 18 or newer), or paste this into the console of a browser that
+// Start a broker, then run `node examples/presence.mjs` (Node 26 or newer), or paste this into the console of a browser that
 // shows http://localhost:6632. QUEEN_URL is the broker's address if it is another one.
 
 const URL_OF_BROKER = globalThis.process?.env.QUEEN_URL ?? "http://localhost:6632";

@@ -1,6 +1,6 @@
 // A pricing service: customers ask what an order costs, and wait for the answer.
 //
-// Start a broker, then run `node examples/pricing.mjs` (Node 20 or newer). QUEEN_URL is the broker's address if it is not
+// Start a broker, then run `node examples/pricing.mjs` (Node 26.1 or newer). QUEEN_URL is the broker's address if it is not
 // http://localhost:6632. A program of your own installs the client, and imports "queen-client".
 
 import { Client, WorkerError } from "../clients/typescript/src/index.js";

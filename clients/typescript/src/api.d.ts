@@ -1,5 +1,5 @@
 // The public API. The sources take their types from here, and index.js has tsc check that they implement it.
-/// <reference lib="es2022" />
+/// <reference lib="es2025" />
 
 export type MessageHeaders = Readonly<Record<string, string>>;
 

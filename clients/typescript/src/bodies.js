@@ -1,5 +1,5 @@
 // The parts of requests that several routes share.
-import { randomUUID } from "node:crypto";
+import { randomUUIDv7 } from "node:crypto";
 import * as check from "./check.js";
 /** @import { Push } from "./api.js" */
 
@@ -54,12 +54,7 @@ export function fitting(items, jsonOf, bytesMax, countMax = Infinity) {
 
 /** @param {Push} push */
 function namesOf({ queue, partition, transactionId }) {
-  const id = check.optionalText("transactionId", transactionId) ?? uuid7();
+  // The broker deduplicates ids that begin with their time without reading its store.
+  const id = check.optionalText("transactionId", transactionId) ?? randomUUIDv7();
   return { queue: check.text("queue", queue), partition: check.optionalText("partition", partition), id };
-}
-
-/** The broker deduplicates ids that begin with their time without reading its store. */
-function uuid7() {
-  const now = Date.now().toString(16).padStart(12, "0");
-  return `${now.slice(0, 8)}-${now.slice(8)}-7${randomUUID().slice(15)}`;
 }

@@ -178,7 +178,7 @@ export class Pool {
     /** @type {Map<string, number>} */
     const batches = new Map();
     for (const channel of busy) {
-      for (const queue of new Set(Array.from(channel.open.values(), (call) => call.queue))) batches.set(queue, (batches.get(queue) ?? 0) + 1);
+      for (const queue of new Set(channel.open.values().map((call) => call.queue))) batches.set(queue, (batches.get(queue) ?? 0) + 1);
     }
     const mayGo = (/** @type {Call} */ call) => (batches.get(call.queue) ?? 0) < BATCHES_OF_QUEUE_MAX;
     const front = this.#queued.filter((call) => mayGo(call) && !call.isSettled);
