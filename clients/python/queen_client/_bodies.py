@@ -75,6 +75,6 @@ def _id_of(push: Push) -> str:
 
 
 def _uuid7() -> str:
-    """The broker deduplicates ids that begin with their time without reading its store."""
+    """The broker deduplicates ids that begin with their time without reading its store. `uuid.uuid7` is slower."""
     now, random = f"{time.time_ns() // 1_000_000:012x}", os.urandom(10).hex()
     return f"{now[:8]}-{now[8:]}-7{random[:3]}-{'89ab'[int(random[3], 16) % 4]}{random[4:7]}-{random[7:19]}"

@@ -6,14 +6,11 @@ import math
 import random
 from collections.abc import Callable
 from time import monotonic
-from typing import TypeVar
 
 from ._connection import Address, Connection
 from ._error import Error, closed, is_about_owner, is_outage, is_unserved
 from ._silence import CALLS_SILENCE_S, POPS_SILENCE_S, until_silent
 from ._wire import OUTCOME, decode_lines
-
-T = TypeVar("T")
 
 IDLE_CONNECTIONS_MAX = 64
 CONNECT_MAX_S = 3
@@ -112,7 +109,7 @@ class Brokers:
             return math.inf
         return error.retry_after or min(BACKOFF_MAX_S, BACKOFF_FIRST_S * rounds * rounds) * self._jitter
 
-    async def request(
+    async def request[T](
         self,
         target: bytes,
         body: bytes | None,

@@ -66,7 +66,7 @@ class Call(msgspec.Struct):
 class Channel:
     """A connection with its open calls."""
 
-    def __init__(self, pool: "Pool", connection: Connection, is_pipelined: bool) -> None:
+    def __init__(self, pool: Pool, connection: Connection, is_pipelined: bool) -> None:
         self.open: dict[int, Call] = {}
         self.connection = connection
         self._pool, self._is_pipelined = pool, is_pipelined

@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from time import monotonic
-from typing import TypeVar, cast
+from typing import cast
 from urllib.parse import quote, unquote, urlsplit
 
 import httptools
@@ -18,8 +18,6 @@ import httptools
 from ._error import Error, log
 from ._token import Token
 from ._wire import refusal
-
-T = TypeVar("T")
 
 READ_BYTES = 64 << 10
 # For a response, or for one line of a streamed one.
@@ -72,7 +70,7 @@ class Connection(asyncio.BufferedProtocol):
 
     _transport: asyncio.Transport
 
-    def __init__(self, address: Address, registry: set["Connection"]) -> None:
+    def __init__(self, address: Address, registry: set[Connection]) -> None:
         self.address = address
         # Why it has ended.
         self.error: Error | None = None
@@ -139,14 +137,14 @@ class Connection(asyncio.BufferedProtocol):
         self.awaited += (done,) * copies
         self._transport.write(request * copies)
 
-    def ask(
+    def ask[T](
         self, target: bytes, body: bytes | None, read: Callable[[bytes], T], deadline: float, copies: int = 1, method: bytes = b""
     ) -> asyncio.Future[T]:
         """Sends a request. `read` gets the first response a turn of the loop before the caller wakes up."""
         future: asyncio.Future[T] = self._loop.create_future()
 
         # Without quotes, the type would be built for each request.
-        def done(response: "bytes | Error") -> None:
+        def done(response: bytes | Error) -> None:
             if future.done():
                 return
             self._deadline = math.inf

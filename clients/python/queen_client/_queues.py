@@ -5,7 +5,7 @@ import math
 import os
 import time
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from . import _check as check
 from ._bodies import ack_of, given, item_of, segment, target_of, timer_of
@@ -14,8 +14,6 @@ from ._error import Error
 from ._message import Message, Push
 from ._pushes import BATCH_BYTES_MAX, Pusher
 from ._wire import ANY, decode, encode
-
-T = TypeVar("T")
 
 # Requests in flight that have a connection each. Pops do not count, because they may wait for these, and neither do renewals.
 POSTS_MAX = 64
@@ -178,7 +176,7 @@ class Queues:
         await self._post(b"ack", ack_of(message, status, error, retry_after_s), _check_ack, is_repeatable=True)
         message._state.is_settled = True
 
-    async def _post(self, target: bytes, body: object, read: Callable[[Any], T], is_repeatable: bool) -> T:
+    async def _post[T](self, target: bytes, body: object, read: Callable[[Any], T], is_repeatable: bool) -> T:
         brokers, began = self._bound(), time.monotonic()
         try:
             async with asyncio.timeout(brokers.timeout_s if self._posts.locked() else None):

@@ -2,14 +2,12 @@
 
 import decimal
 import json
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.json import Decoder
 
 from ._error import Error, WorkerError
-
-T = TypeVar("T")
 
 encode = msgspec.json.Encoder().encode
 
@@ -64,7 +62,7 @@ EXCHANGED = Decoder(Exchanged)
 ANY = Decoder()
 
 
-def decode(decoder: Decoder[T], text: bytes) -> T:
+def decode[T](decoder: Decoder[T], text: bytes) -> T:
     try:
         try:
             return decoder.decode(text)
@@ -77,7 +75,7 @@ def decode(decoder: Decoder[T], text: bytes) -> T:
         raise Error("bad_response", f"{cause}, in {text[:200]!r}") from None
 
 
-def decode_lines(decoder: Decoder[T], text: bytes) -> list[T]:
+def decode_lines[T](decoder: Decoder[T], text: bytes) -> list[T]:
     try:
         return decoder.decode_lines(text)
     except (msgspec.DecodeError, ValueError, RecursionError):

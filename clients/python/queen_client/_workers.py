@@ -12,7 +12,7 @@ POP_WAIT_S = 1
 PAUSE_S = 0.2
 
 # Set in a worker, and so in its handlers.
-OWNER: ContextVar["Workers | None"] = ContextVar("queen_client.workers", default=None)
+OWNER: ContextVar[Workers | None] = ContextVar("queen_client.workers", default=None)
 
 
 class Workers:
