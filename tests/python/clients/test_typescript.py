@@ -71,9 +71,9 @@ def test_it_installs_outside_the_checkout_and_runs_the_readmes_example(tmp_path_
 
 
 def test_a_strict_program_gets_its_types_without_any_other_package(tmp_path):
-    tools = target_dir() / "tools/node"
-    if not (tools / "node_modules/.bin/tsc").exists():
-        run("npm", "install", "--prefix", tools := tmp_path / "tools", "typescript@5")
+    tools, tsc = target_dir() / "tools/node", "node_modules/typescript-7/bin/tsc"
+    if not (tools / tsc).exists():
+        run("npm", "install", "--prefix", tools := tmp_path / "tools", "typescript-7@npm:typescript@7")
     install(tmp_path, "package")
     (tmp_path / "example.ts").write_text(EXAMPLE + """
         import { WorkerError } from "queen-client";
@@ -85,7 +85,7 @@ def test_a_strict_program_gets_its_types_without_any_other_package(tmp_path):
         // @ts-expect-error
         void queen.work<{ order: number }>("orders", (message) => message.payload.other);
     """)
-    run(tools / "node_modules/.bin/tsc", "--strict", "--noEmit", "--skipDefaultLibCheck", "--module", "nodenext", "example.ts", cwd=tmp_path)
+    run(tools / tsc, "--strict", "--noEmit", "--skipDefaultLibCheck", "--module", "nodenext", "example.ts", cwd=tmp_path)
 
 
 def test_a_process_lives_while_something_is_open_and_ends_without_a_close(node):
