@@ -23,7 +23,7 @@ class Kernel:
     modules: bytes
 
     @staticmethod
-    def read(package: Path) -> "Kernel":
+    def read(package: Path) -> Kernel:
         with tempfile.TemporaryDirectory() as unpacked, tempfile.TemporaryDirectory() as root:
             subprocess.run(["dpkg", "--extract", package, unpacked], check=True)
             image = next(Path(unpacked).glob("boot/vmlinuz-*"), None)

@@ -17,7 +17,7 @@ class Cut:
     after: list[int]
 
     @staticmethod
-    def under_load(guest: Guest, disk: Disk, load: str) -> "Cut":
+    def under_load(guest: Guest, disk: Disk, load: str) -> Cut:
         guest.start_load(load)
         guest.wait_for_pushes(300)
         guest.check_logs()

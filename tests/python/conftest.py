@@ -244,16 +244,6 @@ def pytest_terminal_summary(terminalreporter):
             terminalreporter.write_line(f"{report.head_line}: {name}: {value}")
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_protocol(item):
-    """Tasks that a client has abandoned log a traceback when they are collected. If that happens while a later test parses
-    Python, as pytest does to report a failure, Python 3.11.7 raises SystemError."""
-    result = yield
-    if inspect.iscoroutinefunction(item.obj):
-        gc.collect()
-    return result
-
-
 def pytest_pyfunc_call(pyfuncitem):
     """Runs each test that is a coroutine function on its own event loop."""
     if not inspect.iscoroutinefunction(pyfuncitem.obj):

@@ -1,7 +1,5 @@
 """A proxy between a facade and a broker that fails, delays and swallows the calls that a test chooses."""
 
-from __future__ import annotations
-
 import enum
 import time
 from collections.abc import Callable

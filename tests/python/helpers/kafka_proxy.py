@@ -3,8 +3,6 @@
 It knows keys, each with a tenant and scopes, and sorts routes by the scope that they need. Any other route is refused.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

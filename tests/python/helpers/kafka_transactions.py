@@ -1,7 +1,5 @@
 """The requests of a transactional producer and of its readers, sent one by one."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any

@@ -4,8 +4,6 @@ Each client owns its queues, so its requests take them through one sequence of s
 state of the last answer, or that of a later request which it had sent.
 """
 
-from __future__ import annotations
-
 import base64
 import math
 import re

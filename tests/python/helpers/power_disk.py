@@ -8,8 +8,6 @@ order, and a sector may have only some of its new bytes. Bytes that nobody has w
 A **moment** is a length of the journal. It is the clock that the broker and its clients have in common.
 """
 
-from __future__ import annotations
-
 import copy
 import enum
 import struct

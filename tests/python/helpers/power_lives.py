@@ -4,8 +4,6 @@ A life is recorded once, to its end. Then it is cut short at many moments: the j
 clients' steps what had been answered, and another broker is started on that disk.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import math
