@@ -11,9 +11,10 @@ import tempfile
 import uuid
 
 from .harness.children import HOST, Child, Failed, free_port
-from .need import need_commands, target_dir
+from .need import need_java, target_dir
 
-VERSION = "4.1.1"
+# The broker has the schemas and topic configs of Kafka 4.1, so the oracle is the last release of that line.
+VERSION = "4.1.2"
 # Share groups are only a preview in `VERSION`.
 SHARE_VERSION = "4.4.0"
 MODULES = {VERSION: ("kafka_2.13", "kafka-tools", "connect-mirror"), SHARE_VERSION: ("kafka_2.13", "kafka-tools")}
@@ -38,7 +39,7 @@ SINGLE_NODE = {
 
 def jars(version=VERSION):
     """The directory of the jars. Fetches them with Maven if they are missing."""
-    need_commands({"javac": "default-jdk-headless", "mvn": "maven"})
+    need_java()
     directory = target_dir() / "kafka" / f"jars-{version}"
     artifacts = [("org.apache.kafka", name, version) for name in MODULES[version]]
     artifacts.append(("org.slf4j", "slf4j-simple", "1.7.36"))

@@ -3,8 +3,6 @@
 # Most modules here have no types.
 # mypy: allow-untyped-calls
 
-from __future__ import annotations
-
 import contextlib
 import json
 import pathlib

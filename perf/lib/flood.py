@@ -1,7 +1,5 @@
 """One publisher that never waits, and subscribers that only count, so that they keep up with any server."""
 
-from __future__ import annotations
-
 import contextlib
 import select
 import socket

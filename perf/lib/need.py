@@ -1,7 +1,9 @@
 """Provides the programs of a comparison: builds them, installs them, or says how to install them."""
 
+import functools
 import os
 import pathlib
+import re
 import shutil
 import subprocess
 import sys
@@ -10,12 +12,25 @@ import tempfile
 from .harness.children import Failed
 from .place import ROOT
 
+JAVA_MIN = 25
+
 
 def need_commands(packages):
     """Installs the Debian packages (values) whose commands (keys) are missing."""
     missing = sorted({package for command, package in packages.items() if not shutil.which(command)})
     if missing:
         install_debian(missing)
+
+
+@functools.cache
+def need_java():
+    """Debian's JDK is too old, and its Maven would install that, so both are the user's to install."""
+    said = subprocess.run(["javac", "-version"], capture_output=True, text=True).stdout if shutil.which("javac") else ""
+    found = re.search(r"javac (\d+)", said)
+    if not found or int(found[1]) < JAVA_MIN:
+        raise Failed(f"a JDK {JAVA_MIN} or newer is needed, found {said.strip() or 'none'}; install one from https://adoptium.net")
+    if not shutil.which("mvn"):
+        raise Failed("mvn is missing; install Maven 3.10 or newer from https://maven.apache.org")
 
 
 def install_debian(packages):
@@ -89,14 +104,15 @@ def installed_python(packages, root):
     """The interpreter of an environment with these packages. Makes the environment if it is missing."""
     python = root / "bin" / "python"
     record = root / "packages"
-    if record.exists() and record.read_text() == "\n".join(packages):
+    wanted = "\n".join([sys.version, *packages])
+    if record.exists() and record.read_text() == wanted:
         return python
     print(f"installing {' '.join(packages)} below {root}", flush=True)
     commands = [sys.executable, "-m", "venv", "--clear", root], [python, "-m", "pip", "install", "--quiet", *packages]
     for command in commands:
         if subprocess.run([str(word) for word in command], stdin=subprocess.DEVNULL).returncode != 0:
             raise Failed(f"{' '.join(map(str, command))} failed")
-    record.write_text("\n".join(packages))
+    record.write_text(wanted)
     return python
 
 

@@ -21,10 +21,9 @@ ENGINE_VERSION = "1.3.0"
 RATES = ("EPHEMERAL", "KV_READ", "KV_WRITE")
 
 # With what the broker keeps its tables in, which it would download otherwise.
-REMBUS_PACKAGES = ("rembus==0.8.23", "duckdb==1.5.5", "duckdb-extension-ducklake==1.5.5")
+REMBUS_PACKAGES = ("rembus==0.8.23", "duckdb==2.0.0", "duckdb-extension-ducklake==2.0.0")
 
-# The newest release that Go 1.26 builds. 2.15.4 needs Go 1.27.
-NATS_VERSION = "v2.15.3"
+NATS_VERSION = "v2.15.4"
 
 
 class Peers:

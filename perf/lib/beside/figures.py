@@ -1,7 +1,5 @@
 """What is measured beside a neighbour, and whether that keeps the limits."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 import statistics

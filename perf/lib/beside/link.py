@@ -1,7 +1,5 @@
 """A neighbour's connections, and the control: a replay of their traffic against a sink."""
 
-from __future__ import annotations
-
 import contextlib
 import select
 import socket

@@ -1,7 +1,5 @@
 """Measures one server beside one neighbour."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import math

@@ -1,7 +1,5 @@
 """The rounds of a run with their verdicts, as lines of Markdown tables and as JSON."""
 
-from __future__ import annotations
-
 import collections
 import dataclasses
 from typing import Any

@@ -1,7 +1,5 @@
 """A row of the table of neighbours."""
 
-from __future__ import annotations
-
 import base64
 import dataclasses
 import random

@@ -1,7 +1,5 @@
 """The servers as a neighbour sees them. All threads of each are on one core."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import dataclasses

@@ -1,7 +1,5 @@
 """Brokers of a cluster with default timings, and requests to them."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

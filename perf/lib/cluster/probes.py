@@ -1,7 +1,5 @@
 """Light open loops on a dozen queues or partitions, which find the longest time without service in an event."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import itertools

@@ -1,7 +1,5 @@
 """The file with the latest result of each row."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import pathlib

@@ -1,7 +1,5 @@
 """A row of a table: what it runs with, and the figures that it yields."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import pathlib

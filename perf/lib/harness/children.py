@@ -15,7 +15,7 @@ import threading
 import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, Literal, NoReturn, Self, TypeVar
+from typing import Any, Literal, NoReturn, Self
 
 HOST = "127.0.0.1"
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
@@ -27,8 +27,6 @@ _die_with_parent = functools.partial(ctypes.CDLL(None).prctl, _PR_SET_PDEATHSIG,
 
 _reserved: collections.deque[socket.socket] = collections.deque()
 _RESERVED_MAX = 200
-
-T = TypeVar("T")
 
 
 class Failed(Exception):
@@ -152,7 +150,7 @@ class Process:
     def is_running(self) -> bool:
         return self.process.poll() is None
 
-    def wait_until(self, probe: Callable[[], T | Literal[False] | None]) -> T:
+    def wait_until[T](self, probe: Callable[[], T | Literal[False] | None]) -> T:
         """Polls `probe` until its result is true, and returns that. Fails if the process ends before."""
         deadline = time.monotonic() + TIMEOUT_S
         while time.monotonic() < deadline:
@@ -163,7 +161,7 @@ class Process:
             time.sleep(0.01)
         raise Failed(f"{self.name} was not ready within {TIMEOUT_S} s:\n{self.output_text()}")
 
-    def wait_until_ready(self, probe: Callable[[], T | Literal[False] | None]) -> T:
+    def wait_until_ready[T](self, probe: Callable[[], T | Literal[False] | None]) -> T:
         """The same, and kills it in case of a failure, for a caller that does not own it yet."""
         try:
             return self.wait_until(probe)

@@ -24,7 +24,7 @@ class Request(http.server.BaseHTTPRequestHandler):
     """It has `command`, `path`, `headers` and `body`."""
 
     disable_nagle_algorithm = True
-    server: "HttpServer"
+    server: HttpServer
 
     def handle(self) -> None:
         self.protocol_version = "HTTP/1.1" if self.server.keeps_alive else "HTTP/1.0"

@@ -20,7 +20,7 @@ class Figure:
     def median(self) -> float:
         return statistics.median(self.rounds)
 
-    def over(self, other: "Figure") -> Ratio:
+    def over(self, other: Figure) -> Ratio:
         """The ratio within each round."""
         return Ratio.among([ours / theirs for ours, theirs in zip(self.rounds, other.rounds, strict=True)])
 

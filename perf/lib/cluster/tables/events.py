@@ -1,7 +1,5 @@
 """The longest time without service of each protocol while something happens to a cluster, mostly to its third server."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import pathlib
