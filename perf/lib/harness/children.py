@@ -23,7 +23,9 @@ TIMEOUT_S = 60
 CLOSE_MAX_S = 5
 
 _PR_SET_PDEATHSIG = 1
-_die_with_parent = functools.partial(ctypes.CDLL(None).prctl, _PR_SET_PDEATHSIG, signal.SIGKILL)
+_MFD_CLOEXEC = 1
+_libc = ctypes.CDLL(None, use_errno=True)
+_die_with_parent = functools.partial(_libc.prctl, _PR_SET_PDEATHSIG, signal.SIGKILL)
 
 _reserved: collections.deque[socket.socket] = collections.deque()
 _RESERVED_MAX = 200
@@ -82,7 +84,10 @@ class Output:
     """What processes print. It is a file in memory, so they wait neither for a reader nor for a disk."""
 
     def __init__(self) -> None:
-        self.descriptor = os.memfd_create("output")
+        # A portable build of Python, which targets an old glibc, has no os.memfd_create.
+        self.descriptor: int = _libc.memfd_create(b"output", _MFD_CLOEXEC)
+        if self.descriptor < 0:
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), "memfd_create")
         weakref.finalize(self, os.close, self.descriptor)
         fcntl.fcntl(self.descriptor, fcntl.F_SETFL, os.O_APPEND)
         self._lines: list[str] = []
