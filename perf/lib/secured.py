@@ -35,7 +35,7 @@ class SecuredServers:
         self.running, self.directory = running, directory
         self.ca, self.certificate, self.key = (directory / name for name in ("ca.pem", "cert.pem", "key.pem"))
         new = "openssl req -x509 -days 2 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
-        apache_kafka.run(f"{new} -subj /CN=ca -keyout ca.key -out ca.pem".split(), directory)
+        apache_kafka.run(f"{new} -subj /CN=ca -addext keyUsage=keyCertSign -keyout ca.key -out ca.pem".split(), directory)
         leaf = f"-addext subjectAltName=IP:{HOST} -addext basicConstraints=CA:FALSE -keyout key.pem -out cert.pem"
         apache_kafka.run(f"{new} -subj /CN=server -CA ca.pem -CAkey ca.key {leaf}".split(), directory)
         self.password_file = self.file("password", PASSWORD)

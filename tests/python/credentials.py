@@ -17,7 +17,8 @@ def openssl(directory, *arguments):
 
 def certify(directory):
     """Creates a certificate authority and a certificate for localhost in this directory."""
-    openssl(directory, "req", "-x509", *CURVE, "-keyout", "ca.key", "-out", "ca.pem", "-days", "2", "-subj", "/CN=ca")
+    openssl(directory, "req", "-x509", *CURVE, "-keyout", "ca.key", "-out", "ca.pem", "-days", "2", "-subj", "/CN=ca",
+            "-addext", "keyUsage=keyCertSign,cRLSign")
     openssl(directory, "req", *CURVE, "-keyout", "key.pem", "-out", "broker.csr", "-subj", "/CN=localhost")
     (directory / "names").write_text("subjectAltName=DNS:localhost,IP:127.0.0.1")
     openssl(directory, "x509", "-req", "-in", "broker.csr", "-CA", "ca.pem", "-CAkey", "ca.key", "-CAcreateserial",
