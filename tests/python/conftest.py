@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 import functools
 import gc
+import http.client
 import inspect
 import itertools
 import json
@@ -218,6 +219,17 @@ def time_factor(request):
     It is infinite, because tests run on busy machines and unoptimised builds. Only `./test --full timed` sets it to 1.
     """
     return request.param
+
+
+class _HttpsWithCurrentTrust(urllib.request.HTTPSHandler):
+    """Reads SSL_CERT_FILE for each request, because tests set it. The default handler reads it once."""
+
+    def https_open(self, request):
+        return self.do_open(http.client.HTTPSConnection, request)
+
+
+def pytest_sessionstart():
+    urllib.request.install_opener(urllib.request.build_opener(_HttpsWithCurrentTrust))
 
 
 def pytest_collection_modifyitems(config, items):
