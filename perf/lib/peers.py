@@ -20,8 +20,8 @@ ENGINE_VERSION = "1.3.0"
 # What queen-engine limits by a rate and a burst for each tenant.
 RATES = ("EPHEMERAL", "KV_READ", "KV_WRITE")
 
-# With what the broker keeps its tables in, which it would download otherwise.
-REMBUS_PACKAGES = ("rembus==0.8.23", "duckdb==2.0.0", "duckdb-extension-ducklake==2.0.0")
+# With what the broker keeps its tables in, which it would download otherwise. It does not work with DuckDB 2.
+REMBUS_PACKAGES = ("rembus==0.8.23", "duckdb==1.5.5", "duckdb-extension-ducklake==1.5.5")
 
 NATS_VERSION = "v2.15.4"
 
