@@ -50,6 +50,8 @@ class TheirBroker(Child):
         command += [f"{above}/{name}"] if above else []
         command += ["--authenticated"] if authenticated else []
         environment = {**os.environ, "HOME": str(directory), "REMBUS_DIR": str(directory)}
+        # The DuckDB that `need_rembus_broker` has installed.
+        environment["PYTHONPATH"] = str(pathlib.Path(sys.prefix, "rembus-broker"))
         self.url = f"http://127.0.0.1:{port}"
         super().__init__(name, command, environment)
         self.wait_until_ready(lambda: "ready\n" in self.log)

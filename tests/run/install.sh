@@ -6,8 +6,6 @@ readonly PYTHON_PACKAGES=(
     "queen-mq==2.6.*" "rembus==0.8.*" "pytest==9.*" "pytest-xdist==3.*" "pytest-timeout==2.*" "openapi-spec-validator==0.*"
     "confluent-kafka==2.16.*" "kafka-python==3.0.*" "aiokafka==0.15.*" "crc32c==2.*" "pyyaml==6.*" "opentelemetry-sdk==1.*"
     "httptools==0.9.*" "msgspec==0.23.*" "flit_core==4.*"
-    # rembus calls `fetchone` on a relation, which DuckDB 2 has dropped.
-    "duckdb==1.*"
 )
 # As in .python-version. The package rembus needs orjson, whose wheel for 3.15 needs a newer glibc than Debian 12 has.
 readonly PYTHON_MINOR_MIN=14
@@ -113,9 +111,10 @@ need_browser() {
 }
 
 # Brokers of the published package keep their tables in a DuckLake, and would download its extension.
-# An extension only loads into the DuckDB of its own version.
+# They do not work with DuckDB 2. DuckDB 1 is kept apart, because it aborts the package's clients when Python 3.14 exits.
 need_rembus_broker() {
-    "$PYTHON" -m pip install --quiet --disable-pip-version-check duckdb==1.5.5 duckdb-extension-ducklake==1.5.5
+    "$PYTHON" -m pip install --quiet --disable-pip-version-check --upgrade --target "$TARGET/python/rembus-broker" \
+        duckdb==1.5.5 duckdb-extension-ducklake==1.5.5
 }
 
 # The modules need Go 1.27. A Go from 1.21 on fetches that toolchain itself, but Debian 12 has 1.19.
