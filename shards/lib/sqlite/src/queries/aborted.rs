@@ -50,8 +50,9 @@ pub(crate) fn remove_below(connection: &Connection, partition: PartitionId, offs
 
 /// Removes at most `limit` ranges of deleted queues. Returns how many.
 pub(crate) fn remove_dropped(connection: &Connection, limit: u32) -> Result<u32> {
-    let sql = "DELETE FROM aborted_range WHERE (partition_id, last_offset) IN (
+    // Without `SELECT *` around a subquery with a limit, SQLite scans the table for a match on several columns.
+    let sql = "DELETE FROM aborted_range WHERE (partition_id, last_offset) IN (SELECT * FROM (
         SELECT r.partition_id, r.last_offset FROM dropped_partition d
-        CROSS JOIN aborted_range r ON r.partition_id = d.id LIMIT ?1)";
+        CROSS JOIN aborted_range r ON r.partition_id = d.id LIMIT ?1))";
     Ok(connection.change(sql, [limit])? as u32)
 }

@@ -33,7 +33,7 @@ use queen_model::{
 };
 use rusqlite::{Connection, Result};
 
-use super::{FileReader, admin, at_once, create, keys, load, reclaim};
+use super::{FileReader, aborted, admin, at_once, create, keys, load, reclaim};
 use crate::{
     bodies::{directory::Directory, open_files::OpenFiles, reader::BodyReader},
     file::Sqlite,
@@ -52,6 +52,7 @@ const ROWS: &str = "
         SELECT id, CAST(format('%016d', min(n, 2)) AS BLOB), n, n FROM other;
     INSERT INTO key_value (tenant, namespace, key, version, value, updated_us)
         SELECT tenant, 'n', 'm' || n, 1, x'31', n FROM other;
+    INSERT INTO receipt SELECT tenant, id, 1000 + n FROM other;
     INSERT INTO kafka_group (tenant, name, state, members, generation, protocol_type, written_us)
         SELECT x'02020202020202020202020202020202', n, 'Empty', 0, 0, '', 0 FROM other;
     INSERT INTO durable_usage SELECT id, 1, 1, 1 FROM other";
@@ -259,6 +260,7 @@ fn a_job_reads_no_other_transactions_and_no_older_segments() {
     }
     meter.assert_cheap_read(GetDepth { tenant, queue, group: Some("g".into()), max_bytes: usize::MAX });
     meter.assert_cheap(&"reclaim", |connection| reclaim::reclaim(connection, 10, 0));
+    meter.assert_cheap(&"ranges of deleted queues", |connection| aborted::remove_dropped(connection, 10));
 }
 
 #[test]

@@ -88,11 +88,12 @@ pub(crate) fn prune(connection: &Connection, limit: u32, now_us: i64) -> Result<
             ORDER BY expires_us LIMIT ?2)
         WHERE namespace = ?4 AND has_value)";
     let permits = connection.change(sql, params![now_us, limit, now_us + DELETED_US, permit::NAMESPACE])?;
-    let sql = "DELETE FROM key_value WHERE (tenant, namespace, key) IN (
-        SELECT tenant, namespace, key FROM key_value WHERE expires_us <= ?1 ORDER BY expires_us LIMIT ?2)";
+    // Without `SELECT *` around a subquery with a limit, SQLite scans the table for a match on several columns.
+    let sql = "DELETE FROM key_value WHERE (tenant, namespace, key) IN (SELECT * FROM (
+        SELECT tenant, namespace, key FROM key_value WHERE expires_us <= ?1 ORDER BY expires_us LIMIT ?2))";
     let keys = connection.change(sql, params![now_us, limit - permits as u32])?;
-    let sql = "DELETE FROM receipt WHERE (tenant, digest) IN (
-        SELECT tenant, digest FROM receipt WHERE until_us <= ?1 ORDER BY until_us LIMIT ?2)";
+    let sql = "DELETE FROM receipt WHERE (tenant, digest) IN (SELECT * FROM (
+        SELECT tenant, digest FROM receipt WHERE until_us <= ?1 ORDER BY until_us LIMIT ?2))";
     let receipts = connection.change(sql, params![now_us, limit])?;
     Ok((permits + keys).max(receipts) >= limit as usize)
 }
