@@ -201,7 +201,7 @@ fn a_cached_token_expires_on_time() {
 
 #[test]
 fn a_public_key_is_not_accepted_as_a_shared_secret() {
-    let key = KeyPair::generate().expect("a key");
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let pem = key.public_key_pem();
     let broker = Broker::start(&[("JWT_ENABLED", "true"), ("JWT_PUBLIC_KEY", &pem)]);
     let mut client = broker.connect();
@@ -384,7 +384,7 @@ fn the_name_of_the_tenant_claim_can_be_configured() {
 #[test]
 fn tokens_and_secrets_never_appear_in_the_log_or_in_responses() {
     let issuer = Issuer::start();
-    let key = KeyPair::generate().expect("a key");
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let pem = key.public_key_pem();
     let url = issuer.url();
     let mut broker = Broker::start_tls(&[

@@ -164,7 +164,7 @@ need_releases() {
         if grep -q '^tier = ' "$directory/source/Cargo.toml"; then flags+=(--features tier); fi
         if [[ $release == "${RELEASES[-1]}" ]]; then
             cargo test --no-run --manifest-path "$directory/source/Cargo.toml" --locked --target-dir "$build" -p queen-client-tests --test client
-            find "$build/debug/deps" -name 'client-*' -executable -exec mv {} "$directory/client-tests" ';'
+            find "$build/debug" -type f -name 'client-*' -executable -exec mv {} "$directory/client-tests" ';'
         fi
         CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 cargo build --manifest-path "$directory/source/Cargo.toml" "${flags[@]}"
         mv "$build/debug/queen" "$directory/queen"

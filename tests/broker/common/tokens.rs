@@ -16,7 +16,7 @@ pub const SECRET: &str = "a-secret-that-no-log-may-ever-show-0123456789";
 
 /// A new P-256 key.
 pub fn new_key() -> Key {
-    Key::from_pem(&KeyPair::generate().expect("a key").serialize_pem())
+    Key::from_pem(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key").serialize_pem())
 }
 
 /// A token with these claims, signed with [`SECRET`].

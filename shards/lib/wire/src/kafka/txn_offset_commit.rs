@@ -11,7 +11,7 @@ messages! {
         group_id: &'a str,
         producer_id: i64,
         producer_epoch: i16,
-        generation_id: i32 [3..] = -1,
+        generation_id_or_member_epoch: i32 [3..] = -1,
         member_id: &'a str [3..],
         group_instance_id: Option<&'a str> [3..],
         topics: Vec<RequestTopic<'a>>,

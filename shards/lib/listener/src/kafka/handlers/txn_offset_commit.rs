@@ -85,7 +85,7 @@ async fn stage(
 ) -> Result<(), ErrorCode> {
     let staged = commit.send(call, request.group_id, |offsets| GroupRequest::Stage {
         member: member(request.member_id, request.group_instance_id),
-        generation: request.generation_id,
+        generation: request.generation_id_or_member_epoch,
         stage: Stage { id: id.name.clone(), serial, offsets },
     });
     match staged.await {

@@ -41,7 +41,10 @@ fn lz4_with_checksums(plain: &[u8]) -> Vec<u8> {
 
 /// A frame without a content size, as Java writes it, that declares a window of 2 to the power of `window_log`.
 fn streamed_zstd(plain: &[u8], window_log: u8) -> Vec<u8> {
-    let mut frame = zstd::encode_all(plain, 1).unwrap();
+    let mut encoder = zstd::Encoder::new(Vec::new(), 1).unwrap();
+    encoder.write_all(plain).unwrap();
+    encoder.flush().unwrap();
+    let mut frame = encoder.finish().unwrap();
     frame[5] = (window_log - 10) << 3;
     frame
 }

@@ -15,12 +15,6 @@ use queen_testing::{Random, short_or_long};
 use super::Sample;
 use crate::kafka::*;
 
-/// The oracle has the schemas of Kafka 4.1. The tests of share groups check these against a later Apache Kafka.
-const NEWER_VERSIONS: [(Api, i16); 3] =
-    [(Api::ShareFetch, 2), (Api::ShareAcknowledge, 2), (Api::DescribeShareGroupOffsets, 1)];
-const NEWER_FIELDS: [&str; 4] =
-    ["share_acquire_mode", "is_renew_ack", "acquisition_lock_timeout_ms", "groups.topics.partitions.lag"];
-
 macro_rules! check {
     ($api:expr, $version:expr, $random:expr; $($name:ident: $module:ident, $oracle:ident;)*) => {
         match $api {
@@ -36,8 +30,7 @@ macro_rules! check {
 fn every_version_of_every_api_agrees_with_the_oracle() {
     let (random, samples_per_version) = (&mut Random::new(1), short_or_long(4, 30));
     for api in Api::ALL {
-        let versions = api.served_versions().filter(|version| !NEWER_VERSIONS.contains(&(*api, *version)));
-        for version in versions.flat_map(|version| vec![version; samples_per_version]) {
+        for version in api.served_versions().flat_map(|version| vec![version; samples_per_version]) {
             check! {
                 api, version, random;
                 Produce: produce, ProduceRequest;
@@ -156,9 +149,7 @@ fn compare<Header: Decodable + Encodable, Body: Decodable + Encodable + HeaderVe
     let body = Body::decode(&mut input, version).expect(case);
     let expected = fields(&body);
     for (path, values) in fields(ours) {
-        if expected.contains_key(&path) || !NEWER_FIELDS.contains(&&*path) {
-            assert_eq!(Some(&values), expected.get(&path), "{case}: {path}");
-        }
+        assert_eq!(Some(&values), expected.get(&path), "{case}: {path}");
     }
     let mut output = Vec::new();
     header.encode(&mut output, Body::header_version(version)).expect(case);
