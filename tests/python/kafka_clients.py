@@ -13,7 +13,6 @@ from perf.lib.need import target_dir
 from perf.lib.place import ROOT
 
 SOURCE, BUILT = ROOT / "tests/kafka", target_dir() / "kafka"
-NODE = BUILT / "node/node_modules/.bin/node"
 JARS = BUILT / f"jars-{apache_kafka.VERSION}"
 QUICK_START = "-XX:TieredStopAtLevel=1"
 
@@ -35,8 +34,8 @@ PROGRAMS = {
     "kafka-clients-2.1": java_client(BUILT / "kafka-clients-2.1.1.jar"),
     **{name: [BUILT / name] for name in ("franz-go", "kafka-go", "sarama", "sarama-1.45")},
     "rskafka": [BUILT / "rust/debug/rskafka-client"],
-    "kafkajs": [NODE, BUILT / "node/kafkajs.mjs"],
-    "platformatic": [NODE, BUILT / "node/platformatic.mjs"],
+    "kafkajs": ["node", BUILT / "node/kafkajs.mjs"],
+    "platformatic": ["node", BUILT / "node/platformatic.mjs"],
 }
 
 # Who runs a command that a client lacks.

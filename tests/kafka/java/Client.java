@@ -12,6 +12,10 @@ import java.util.List;
 import java.util.Map;
 import java.util.Properties;
 import java.util.stream.IntStream;
+import javax.security.auth.callback.Callback;
+import javax.security.auth.callback.NameCallback;
+import javax.security.auth.callback.PasswordCallback;
+import javax.security.auth.login.AppConfigurationEntry;
 import org.apache.kafka.clients.admin.AdminClient;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
@@ -19,8 +23,10 @@ import org.apache.kafka.clients.consumer.OffsetAndMetadata;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.TopicPartition;
+import org.apache.kafka.common.security.auth.AuthenticateCallbackHandler;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
+import org.apache.kafka.common.utils.AppInfoParser;
 
 /** kafka-clients behind the command line of ../README.md. Only `copy` needs a version after 2.1. */
 public class Client {
@@ -53,8 +59,31 @@ public class Client {
             config.put("sasl.jaas.config", "org.apache.kafka.common.security." + module + " required "
                 + "username=\"%s\" password=\"%s\";".formatted(getenv("KAFKA_USERNAME"), getenv("KAFKA_PASSWORD")));
             config.put("ssl.truststore.location", trustStore(getenv("KAFKA_CA")));
+            if (AppInfoParser.getVersion().matches("[23]\\..*")) {
+                config.put("sasl.client.callback.handler.class", Credentials.class);
+            }
         }
         return config;
+    }
+
+    /** For kafka-clients 2.1 and 3.6. Their own handler calls `Subject.getSubject`, which throws on Java 25. */
+    public static class Credentials implements AuthenticateCallbackHandler {
+        @Override
+        public void handle(Callback[] callbacks) {
+            for (var callback : callbacks) {
+                switch (callback) {
+                    case NameCallback name -> name.setName(getenv("KAFKA_USERNAME"));
+                    case PasswordCallback password -> password.setPassword(getenv("KAFKA_PASSWORD").toCharArray());
+                    default -> {}
+                }
+            }
+        }
+
+        @Override
+        public void configure(Map<String, ?> config, String mechanism, List<AppConfigurationEntry> entries) {}
+
+        @Override
+        public void close() {}
     }
 
     /** Writes a trust store beside a PEM file, which old clients cannot read, and returns its path. */

@@ -406,7 +406,6 @@ CONSUMER_GROUPS = (
     Known(
         GETS_BACK, "ConsumerGroupHeartbeat", "assignment", None, ANY, after="one of two has left", parts=True,
     ),
-    Known(GETS_BACK, "ConsumerGroupHeartbeat", "count", 2, 4, after="one of two has left", parts=True),
 )
 
 TRANSACTIONS = (

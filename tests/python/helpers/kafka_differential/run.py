@@ -33,7 +33,6 @@ RARE_EPISODES = (
     "ConsumerGroup-1-1025:one of two has left",
     "ConsumerGroup-1-1034:older epoch",
     "ConsumerGroup-1-1073:older epoch",
-    "ConsumerGroup-1-1085:one of two has left",
     "ConsumerGroup-1-1096:static member away",
     "ConsumerGroup-1-1111:one of two has left",
     "ConsumerGroup-1-1148:one of two has left",
