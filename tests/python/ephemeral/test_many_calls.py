@@ -198,8 +198,10 @@ def test_calls_that_end_while_they_wait_for_a_link_are_not_forwarded(request):
     reply(worker, "q", "first")
     caller, _, owner = sorted(brokers, key=lambda broker: (broker.row("q") or {}).get("depth", 0))
     owner.freeze()
-    connection, payloads = Connection(caller).send([call(number, timeout=1) for number in range(1000)]), []
-    assert len(connection.lines()) == 1000
+    connection, payloads = Connection(caller), []
+    # One at a time, because calls that come together take one turn on the link.
+    for number in range(1000):
+        assert len(connection.send([call(number, timeout=1)]).lines()) == 1
     owner.thaw()
 
     def has_later_call_arrived():
