@@ -13,6 +13,8 @@ from .probes import FRESH_S, Outage, Probe
 from .row import Bench
 
 CALLS, FROM_THIRD, TO_THIRD = "calls", "calls of a client at that broker", "calls for a worker at that broker"
+# That of steady_calls.py. A failed call counts as taking this long.
+DEADLINE_S = 1
 
 
 def outage_of(calls: Sequence[tuple[float, float | None]]) -> Outage:
@@ -46,8 +48,10 @@ class CallProbe:
 
     def outage(self) -> Outage:
         self.load.wait_for_output("]]\n")
-        calls = json.loads(self.load.output_text().splitlines()[-1])
-        return outage_of([(due_s, replied_s) for at, is_lone, due_s, replied_s in calls if self.counts(at, is_lone)])
+        printed = json.loads(self.load.output_text().splitlines()[-1])
+        calls = [(due_s, replied_s) for at, is_lone, due_s, replied_s in printed if self.counts(at, is_lone)]
+        latencies_s = [(due_s, replied_s - due_s if replied_s else DEADLINE_S) for due_s, replied_s in calls]
+        return dataclasses.replace(outage_of(calls), latencies_s=latencies_s)
 
 
 def call_probes(bench: Bench, urls: Sequence[str], login: Sequence[object] = ()) -> dict[str, Probe]:

@@ -6,6 +6,7 @@ import itertools
 import math
 import threading
 import time
+from collections.abc import Sequence
 from typing import Protocol
 
 from ..harness.children import Failed
@@ -28,6 +29,8 @@ class Outage:
     failed_requests: dict[str, int]
     # Messages that were not treated as the protocol promises.
     faults: dict[str, int]
+    # When each message was due, and how long it took. loadgen does not tell.
+    latencies_s: Sequence[tuple[float, float]] = ()
 
 
 class Probe(Protocol):
@@ -88,7 +91,8 @@ class KafkaProbe:
         self._served_s, self._newest_s = [0.0] * WIDTH, [0.0] * WIDTH
         self._longest_s = 0.0
         self._sent = 0
-        self._received: set[int] = set()
+        # The time at which each record first arrived, by its number.
+        self._received: dict[int, float] = {}
         self._stopped, self._closed = threading.Event(), threading.Event()
         bench.running.callback(self._consumer.close)
         for work, end in (self._produce, self._stopped), (self._consume, self._closed):
@@ -117,7 +121,8 @@ class KafkaProbe:
         deadline = time.monotonic() + TIMEOUT_S
         while (missing := self._sent - len(self._received)) > 0 and time.monotonic() < deadline:
             time.sleep(0.05)
-        return dataclasses.replace(self._outage, faults={"missing": missing} if missing > 0 else {})
+        latencies_s = [(self._due_s(number), at_s - self._due_s(number)) for number, at_s in self._received.copy().items()]
+        return dataclasses.replace(self._outage, faults={"missing": missing} if missing > 0 else {}, latencies_s=latencies_s)
 
     def _due_s(self, number: int) -> float:
         return self._started_s + number / RATE_PER_S
@@ -138,7 +143,7 @@ class KafkaProbe:
                 wanted_s = max(self._served_s[at], self._newest_s[at] + WIDTH / RATE_PER_S)
                 self._longest_s = max(self._longest_s, now_s - wanted_s)
                 self._served_s[at], self._newest_s[at] = now_s, max(self._newest_s[at], self._due_s(number))
-                self._received.add(number)
+                self._received.setdefault(number, now_s)
                 if now_s >= self._commit_at_s:
                     with contextlib.suppress(library().KafkaException):
                         self._consumer.commit(asynchronous=False)

@@ -52,6 +52,8 @@ class Measured:
     # What the value is the median of.
     rounds: Sequence[float] = ()
     note: str = ""
+    # Seconds since a fault, each with the longest latency of the messages that were due then.
+    timeline_s: Sequence[Sequence[float]] = ()
 
     @classmethod
     def ratio(cls, name: str, rounds: list[float], at_most: float | None = None, at_least: float | None = None) -> Measured:

@@ -11,9 +11,9 @@ from lib.cluster.row import Measured
 from lib.cluster.systems import TUNED
 from lib.cluster.tables import ROWS
 from lib.cluster.tables.calls import owner
-from lib.cluster.tables.events import FAULTY
+from lib.cluster.tables.events import FAULTY, timeline
 from lib.harness.children import Failed
-from lib.page import events
+from lib.page import events, readme
 
 PAGE = "# Failures\n\nText.\n\n## Limits\n\nMore.\n"
 
@@ -62,13 +62,23 @@ class Table(unittest.TestCase):
         self.assertIn("| A broker hangs |  | 3.3 to 4.1 |  | over 150 (11) |  |  | 60 |", page)
         self.assertIn("3 missing", page)
 
-    def test_the_readme_gets_the_outages_after_a_kill(self):
-        found = {
-            "events/kill/queen": result(Measured("ephemeral", 3), Measured("Kafka", 4)),
-            "events/kill/kafka": result(Measured("Kafka", 9)),
-            "events/kill/nats": result(Measured("JetStream", 5), Measured("NATS", 0)),
-        }
-        self.assertEqual(list(events.readme_rows(found).values()), [["4.0 s", "Kafka: 9.0 s"], ["3.0 s", "NATS: 0.0 s"]])
+    def test_the_readme_gets_the_outages_and_who_has_the_shorter(self):
+        names = ("Kafka", "durable", "ephemeral", "calls")
+        found = {row.key: result(*(Measured(name, 3) for name in names)) for row in ROWS if row.system == "queen"}
+        found |= {row.key: result(Measured("Kafka", 9), Measured("JetStream", 3.1), Measured("NATS", 0), Measured("calls", 9)) for row in ROWS if row.system != "queen"}
+        rows = events.readme_rows(found)
+        self.assertEqual(rows[readme.KAFKA_KILL], ["3.0 s", "Kafka: 9.0 s", "Queen"])
+        self.assertEqual(rows[readme.JOBS_HANG], ["3.0 s", "JetStream: 3.1 s", "too close to call"])
+        self.assertEqual(rows[readme.MESSAGES_HANG], ["3.0 s", "NATS: 0.0 s", "NATS"])
+
+    def test_a_timeline_has_the_longest_latency_of_each_step_around_the_fault(self):
+        self.assertEqual(timeline([(101, 2), (100.01, 5), (100.02, 1), (50, 9), (150, 9)], 100), [(0, 5), (1, 2)])
+
+    def test_the_chart_needs_every_timeline(self):
+        found = {row.key: result(*(Measured(name, 1, timeline_s=[(-1, 1), (1, 1)]) for name in ("Kafka", "calls"))) for row in ROWS}
+        self.assertEqual(events.chart(found).count("<polyline"), 4)
+        with self.assertRaisesRegex(Failed, "--only events/kill$"):
+            events.chart(found | {"events/kill/kafka": result(Measured("Kafka", 1))})
 
     def test_only_its_own_section_changes(self):
         page = events.page(sample(), PAGE)

@@ -1,21 +1,25 @@
-"""The manual's table of what each event costs each protocol, from the results of perf/cluster."""
+"""The manual's table of what each event costs each protocol, and the chart of a kill, from the results of perf/cluster."""
 
 import re
 from collections.abc import Mapping
 
 from ..cluster.call_probes import CALLS, FROM_THIRD, TO_THIRD
+from ..cluster.probes import RATE_PER_S, WIDTH
 from ..cluster.record import Result
 from ..cluster.row import Measured
 from ..cluster.systems import DURABLE, EPHEMERAL, GROUP, JETSTREAM, KAFKA, NATS, REMBUS, SHORT_TIMEOUTS, TUNED
-from ..cluster.tables.events import ABSENCE, EVENTS, EVENTS_AT_ALL, FAULTY, ROWS, Event
+from ..cluster.tables.events import ABSENCE, EVENTS, EVENTS_AT_ALL, FAULTY, ROWS, STEP_S, Event
 from ..harness.children import Failed
 from . import readme
-from .figures import table
-from .render import unindented
+from .chart import Lines, latency_chart
+from .figures import table, unindented
 
 PAGE = "docs/operate/cluster-failures.md"
+CHART = "docs/images/kill.svg"
 HEADING = "## What each event costs\n"
-NOTICE = "<!-- perf/report --events writes this section. Its text is in perf/lib/page/events.py. -->"
+NOTICE = "<!-- perf/report writes this section. Its text is in perf/lib/page/events.py. -->"
+# The time between two messages of a probe's queue.
+RESOLUTION_S = WIDTH / RATE_PER_S
 # The system and the figure of each.
 COLUMNS = {
     "durable": ("queen", DURABLE),
@@ -37,6 +41,10 @@ COLUMNS_AT_ALL = {
 }
 
 
+def files(results: Mapping[str, Result], old_page: str, old_readme: str) -> dict[str, str]:
+    return {PAGE: page(results, old_page), CHART: chart(results), readme.FILE: readme.with_rows(old_readme, readme_rows(results))}
+
+
 def page(results: Mapping[str, Result], old: str) -> str:
     """The page, with the table as its first section."""
     if lacking := [row.key for row in ROWS if row.key not in results or results[row.key].error]:
@@ -45,15 +53,42 @@ def page(results: Mapping[str, Result], old: str) -> str:
     return "".join([introduction, section(results), *(text for text in sections if not text.startswith(HEADING))])
 
 
+def figure_of(results: Mapping[str, Result], event: str, system: str, name: str) -> Measured:
+    for figure in results[f"events/{event}/{system}"].figures:
+        if figure.name == name:
+            return figure
+    raise Failed(f"the results lack {name}; run: perf/cluster --only events/{event}/{system}")
+
+
 def readme_rows(results: Mapping[str, Result]) -> readme.Rows:
-    def outage(system: str, name: str) -> str:
-        (figure,) = (figure for figure in results[f"events/kill/{system}"].figures if figure.name == name)
-        return f"{seconds(figure)} s"
+    def cells(event: str, name: str, system: str, peer: str, peers_name: str = "") -> list[str]:
+        ours, theirs = figure_of(results, event, "queen", name), figure_of(results, event, system, peers_name or peer)
+        return [f"{seconds(ours)} s", f"{peer}: {seconds(theirs)} s", readme.winner([theirs.value - ours.value], peer, RESOLUTION_S)]
 
     return {
-        readme.KAFKA_OUTAGE: [outage("queen", KAFKA), f"Kafka: {outage('kafka', KAFKA)}"],
-        readme.EPHEMERAL_OUTAGE: [outage("queen", EPHEMERAL), f"NATS: {outage('nats', NATS)}"],
+        readme.KAFKA_KILL: cells("kill", KAFKA, "kafka", KAFKA),
+        readme.KAFKA_HANG: cells("hang", KAFKA, "kafka", KAFKA),
+        readme.JOBS_KILL: cells("kill", DURABLE, "nats", JETSTREAM),
+        readme.JOBS_HANG: cells("hang", DURABLE, "nats", JETSTREAM),
+        readme.CALLS_KILL: cells("calls-kill", CALLS, "nats", NATS, CALLS),
+        readme.CALLS_HANG: cells("calls-hang", CALLS, "nats", NATS, CALLS),
+        readme.MESSAGES_HANG: cells("hang", EPHEMERAL, "nats", NATS),
     }
+
+
+def chart(results: Mapping[str, Result]) -> str:
+    def lines(event: str, name: str, system: str, peer: str) -> Lines:
+        found = {label: figure_of(results, event, side, name).timeline_s for label, side in (("Queen", "queen"), (peer, system))}
+        if not all(found.values()):
+            raise Failed(f"the results lack a timeline; run: perf/cluster --only events/{event}")
+        return found
+
+    panels = {
+        "Kafka records, from producer to consumer": lines("kill", KAFKA, "kafka", "Apache Kafka"),
+        "Calls of clients at the other two brokers": lines("calls-kill", CALLS, "nats", "NATS"),
+    }
+    note = f"The slowest message of those sent in each {STEP_S} s, under a light load. The scale is logarithmic."
+    return latency_chart("Latency while one of three brokers is killed (lower is better)", panels, note, "kill")
 
 
 def section(results: Mapping[str, Result]) -> str:
@@ -79,7 +114,7 @@ def section(results: Mapping[str, Result]) -> str:
     - Kafka's client is librdkafka with its defaults. In the first table it has no group, and in brackets it has {settings}.
     - JetStream and Apache Kafka keep three replicas. JetStream's client retries after 5 s without a response.
     - Durable queues and JetStream run jobs with leases of 5 s. NATS keeps no messages, so it has nothing to move.{faults}
-    - A range is that of several runs. Other than for calls, a figure may be 0.2 s too short. [`perf/cluster --only events`](../../perf/README.md#clusters) measured
+    - "Over" marks an outage that outlasted the measurement. Other than for calls, a figure may be {RESOLUTION_S} s too short. [`perf/cluster --only events`](../../perf/README.md#clusters) measured
       {versions} on {machines}.
     """
     rows = table(["event", *COLUMNS], (cells(results, event, COLUMNS) for event in EVENTS))

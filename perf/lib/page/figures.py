@@ -1,6 +1,7 @@
 """Measured figures, and their text in tables."""
 
 import dataclasses
+import re
 import statistics
 from collections.abc import Callable, Iterable, Sequence
 
@@ -76,3 +77,7 @@ def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     """A Markdown table with labels in the first column, and figures in the others."""
     first, *others = (f"| {' | '.join(cells)} |" for cells in (head, *rows))
     return "\n".join([first, "|---|" + "--:|" * (len(head) - 1), *others])
+
+
+def unindented(block: str) -> str:
+    return re.sub(r"(?m)^    ", "", block).strip()

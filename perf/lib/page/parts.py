@@ -6,10 +6,11 @@ from collections.abc import Mapping
 COMPARE = "compare --broker {broker} --loadgen {loadgen} --warmup 0.5"
 PINNED = COMPARE + " --rounds {rounds} --placements pinned"
 FREE = COMPARE + " --placements free --peers="
+CLUSTER = "cluster --broker {broker} --loadgen {loadgen} --allow-misses"
 
 # Two equal sides come out level in 15 of 16 runs of five rounds, but only in 3 of 4 runs of three.
 ROUNDS, SECONDS = 5, 2.0
-# The most rounds of parts that are slow, or whose sides are far apart. This keeps a run to about an hour.
+# The most rounds of parts that are slow, or whose sides are far apart. This keeps a run within two hours.
 FEW_ROUNDS = 3
 
 FAST_PATHS = "fast-paths"
@@ -30,10 +31,12 @@ PARTS = {
     "rembus": COMPARE + " --rounds {few_rounds} --placements pinned --seconds {seconds} --peers rembus"
     " --only rembus-calls-16,rembus-publications-10",
     "edge": "edge --broker {broker} --rounds {rounds} --seconds {whole_seconds}",
-    "cluster": "cluster --broker {broker} --loadgen {loadgen} --rounds {rounds} --seconds {seconds} --only mesh,calls --allow-misses",
+    "cluster": CLUSTER + " --rounds {rounds} --seconds {seconds} --only mesh,calls",
+    "events": CLUSTER + " --only events",
     # These come last, because the disk may stay busy after them.
     "durable": FREE + " --rounds {few_rounds} --seconds {seconds} --only durable-push,durable-batches,durable-pop,durable-pipe,"
     "durable-keys,durable-transactions,durable-many-across",
+    "jobs": CLUSTER + " --rounds {few_rounds} --seconds {longer_seconds} --only jobs/partitions,jobs/messages,jobs/store-threads",
     "workers": COMPARE + " --rounds {rounds} --placements free --seconds {seconds} --peers nats --only workers,workers-backlog",
     "worker-clients": "workers --broker {broker} --rounds {rounds} --seconds {seconds} --allow-misses"
     " --servers queen-sqlite kafka-fsync kafka --only python-20 share-1",

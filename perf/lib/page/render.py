@@ -5,6 +5,7 @@ import re
 from ..harness.children import Failed
 from . import readme, sizing
 from .chart import bar_chart
+from .figures import unindented
 from .parts import FAST_PATHS, SECTION_PARTS
 from .results import Results
 from .sections import SECTIONS, Chart, direct_writes, fast_paths, overload, workers
@@ -12,10 +13,8 @@ from .sections import SECTIONS, Chart, direct_writes, fast_paths, overload, work
 PAGE = "docs/performance.md"
 NOTICE = "<!-- perf/report writes this page. Its text is in perf/lib/page/sections.py. -->"
 STANDALONE = {FAST_PATHS: fast_paths, "workers": workers, "direct": direct_writes, "overload": overload}
-
-
-def unindented(block: str) -> str:
-    return re.sub(r"(?m)^    ", "", block).strip()
+# Their rows in the README.
+QUOTED = {FAST_PATHS: readme.client_rows, "overload": readme.overload_rows}
 
 
 def section_files(name: str, results: Results, page: str, old_readme: str) -> dict[str, str]:
@@ -27,7 +26,7 @@ def section_files(name: str, results: Results, page: str, old_readme: str) -> di
     page, count = re.subn(rf"(?ms)^{re.escape(heading)}\n.*?^(?=## )", lambda _: section, page)
     if count != 1:
         raise Failed(f"{PAGE} must have this heading once: {heading}")
-    return {PAGE: page} | ({readme.FILE: readme.with_rows(old_readme, readme.client_rows(results))} if name == FAST_PATHS else {})
+    return {PAGE: page} | ({readme.FILE: readme.with_rows(old_readme, QUOTED[name](results))} if name in QUOTED else {})
 
 
 def files(results: Results, old_readme: str) -> dict[str, str]:

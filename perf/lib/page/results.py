@@ -6,6 +6,7 @@ import pathlib
 from collections.abc import Collection, Iterable
 from typing import Any
 
+from ..cluster import record
 from ..harness.children import Failed
 from .figures import Figure
 from .parts import PARTS
@@ -33,6 +34,13 @@ class Results:
         """A figure of perf/compare."""
         contests = {found["name"]: found["rounds"] for part in self.parts.values() for found in part.get("contests", ())}
         return complete([sides.get(side, {}) for sides in contests.get(name, ())], metric, f"{side} in {name}")
+
+    def cluster(self, part: str, row: str, name: str) -> Figure:
+        """A figure of perf/cluster."""
+        for figure in record.parse(self.parts[part])[row].figures:
+            if figure.name == name:
+                return Figure(figure.rounds or [figure.value])
+        raise Failed(f"the results lack {name} of {row}; measure its part again")
 
     def kafka(self, row: str, server: str, metric: str) -> Figure:
         """A figure of perf/kafka."""
@@ -74,10 +82,14 @@ def check_setup(directory: pathlib.Path, parts: Iterable[str], setup: Setup) -> 
                     raise Failed(f"the result of {part} has {name} {value}, not {wanted}; measure all parts again")
 
 
+def missing(directory: pathlib.Path, parts: Iterable[str] = tuple(PARTS)) -> list[str]:
+    return [part for part in parts if not path(directory, part).exists()]
+
+
 def load(directory: pathlib.Path, parts: Collection[str] = tuple(PARTS)) -> Results:
     """The results of these parts. Fails if one is missing, or their setups differ."""
-    if missing := [part for part in parts if not path(directory, part).exists()]:
-        advice = f"measure them with --only {','.join(missing)}" if len(parts) == len(PARTS) else "measure the section again"
+    if lacking := missing(directory, parts):
+        advice = f"measure them with --only {','.join(lacking)}" if len(parts) == len(PARTS) else "measure the section again"
         raise Failed(f"{directory} lacks results, so no page is written; {advice}")
     setup, _ = read(directory, next(iter(parts)))
     check_setup(directory, parts, setup)

@@ -449,7 +449,7 @@ def several_brokers(results: Results) -> Blocks:
     """
 
     def calls(label: str, row: str, metric: str) -> list[str]:
-        ours, theirs = (Figure(figure.rounds) for figure in found[f"calls/{row}/queen"].figures if figure.name in (f"{metric}, Queen", f"{metric}, NATS"))
+        ours, theirs = (results.cluster("cluster", f"calls/{row}/queen", f"{metric}, {side}") for side in NATS)
         return [label, ours.text(micros), theirs.text(micros), times(ours.over(theirs))]
 
     lines = (
@@ -460,6 +460,36 @@ def several_brokers(results: Results) -> Blocks:
         calls("its p99", "nearby-open", "p99"),
     )
     yield table(["three servers", "Queen", "NATS", "ratio"], lines)
+
+
+def jobs(results: Results) -> Blocks:
+    def text(row: str, name: str, unit: Unit = micros) -> str:
+        return results.cluster("jobs", f"jobs/{row}", name).text(unit)
+
+    def cells(row: str) -> list[str]:
+        own = ("CPU a job at one broker", "of that, PostgreSQL's over three")
+        at_one, database = (text(row, name) if row.endswith("queen") else "" for name in own)
+        return [text(row, "rate over three", number), text(row, "CPU a job over three"), database, at_one]
+
+    yield """
+    ### Jobs on three brokers
+
+    64 workers at each broker take empty jobs of 128 bytes from a backlog. Queen syncs each lease and ack to one PostgreSQL. The peers keep
+    three replicas, and do not sync each write. These clusters ran one after the other.
+    """
+    rows = {
+        "Queen, 128 partitions": "partitions/queen",
+        "Queen, one partition with leases per message": "messages/queen",
+        "JetStream": "messages/nats",
+        "Apache Kafka's share consumers": "messages/kafka",
+    }
+    head = ["", "jobs per second", "CPU for each", "of that, PostgreSQL", "CPU with one broker"]
+    yield table(head, ([label, *cells(row)] for label, row in rows.items()))
+    one, three = (text("store-threads/queen", f"busiest store thread {side}") for side in ("at one broker", "over three"))
+    yield f"""
+    With 128 partitions, the busiest store thread spends {one} on a job at one broker, and {three} at three.
+    [Scaling](operate/scaling.md#more-brokers-for-jobs) says what follows for more cores.
+    """
 
 
 def faults(results: Results) -> Blocks:
@@ -480,7 +510,7 @@ def the_rest(_: Results) -> Blocks:
     | compaction, tiering, encryption at rest | `perf/compaction`, `perf/tier`, `perf/encryption` |
     | many partitions, timers or delayed retries, the start of a large store | `perf/partitions`, `perf/timers`, `perf/retries`, `perf/start` |
     | more neighbours, such as open dashboards, also on PostgreSQL and beside Apache Kafka | `perf/neighbours` |
-    | contention, failures and capacity of a cluster | `perf/cluster`, `perf/capacity` |
+    | contention and capacity of a cluster | `perf/cluster`, `perf/capacity` |
     | your own broker and load | [`loadgen`](operate/loadgen.md) |
     """
 
@@ -500,6 +530,7 @@ SECTIONS = (
     rembus,
     tls_and_tokens,
     several_brokers,
+    jobs,
     faults,
     the_rest,
 )

@@ -3,6 +3,7 @@
 import contextlib
 import dataclasses
 import io
+import itertools
 import pathlib
 import re
 import subprocess
@@ -15,7 +16,7 @@ from lib.cluster.row import Measured
 from lib.contests import CONTESTS, METRICS, PEERS
 from lib.harness.children import Failed
 from lib.page import measure, readme, render, results
-from lib.page.chart import WIDTH, Panel, bar_chart
+from lib.page.chart import LINES_BOTTOM, LINES_TOP, WIDTH, Panel, bar_chart, latency_chart
 from lib.page.figures import Figure, factor, micros, number, times
 from lib.page.parts import PARTS, SECTION_PARTS
 from lib.page.results import Results, Setup
@@ -59,7 +60,13 @@ def sample():
     shares = {side: {"rate_per_s": [rate], "cpu_us": [7]} for side, rate in (("queen-sqlite", 10), ("kafka", 20))}
     direct = [Measured("peak", 123.4, "MB/s"), Measured.ratio("noisy", [0.5, 0.6, 1.1]), Measured.ratio("clear", [0.5, 0.6, 0.9])]
     calls = [{"name": f"{metric}, {side}", "value": us, "rounds": [us]} for metric in ("CPU a call", "median", "p99") for side, us in (("Queen", 3), ("NATS", 4))]
+    names = ("rate", "CPU a job", "of that, PostgreSQL's", "busiest store thread")
+    jobs = [f"{name} {side}" for name in names for side in ("at one broker", "over three")]
     parts = {
+        "jobs": {
+            f"jobs/{row}": {"version": "", "machine": "", "figures": [{"name": name, "value": 10 * at + nth} for nth, name in enumerate(jobs)]}
+            for at, row in enumerate(("partitions/queen", "messages/queen", "messages/nats", "messages/kafka", "store-threads/queen"), 1)
+        },
         "worker-clients": {"kafka": "4.4.0", "loads": {"python-20": {"queen-sqlite": {"took_s": [2.5]}}, "share-1": shares}},
         "direct": {"figures": list(map(dataclasses.asdict, direct))},
         **{part: compared(part) for part, command in PARTS.items() if command.startswith("compare ")},
@@ -116,6 +123,13 @@ class Charts(unittest.TestCase):
         *_, line, _axis = self.chart({"Queen": Figure([1, 2, 900])}).findall("{*}path")
         self.assertLess(float(re.search(r"H([\d.]+)", line.get("d"))[1]), WIDTH)
 
+    def test_each_factor_of_ten_in_latency_is_the_same_step_up(self):
+        lines = {"Queen": [(-1, 0.001), (0, 0.01), (1, 0.1)], "other": [(-1, 0), (1, 900)]}
+        other, ours = ElementTree.fromstring(latency_chart("a", {"b": lines}, "c", "kill")).findall("{*}polyline")
+        heights = [[float(point.split(",")[1]) for point in line.get("points").split()] for line in (other, ours)]
+        self.assertEqual(heights[0], [LINES_BOTTOM, LINES_TOP])
+        self.assertEqual([round(low - high) for low, high in itertools.pairwise(heights[1])], [40, 40])
+
     def test_labels_stay_text(self):
         self.assertIn("<b> & c", list(self.chart({"<b> & c": Figure([0])}).itertext()))
 
@@ -164,7 +178,8 @@ class Page(unittest.TestCase):
         found.parts["open-loop"]["contests"][0]["rounds"][1]["nats"]["p99"] = 1
         files = render.files(found, README)
         self.assertIn("| *Queen / NATS* | 0.50 × | level | 0.50 × | 0.50 × |", files[PAGE])
-        self.assertIn("| NATS: 200 µs and 200 µs (level) |", files["README.md"])
+        self.assertIn(f"| {readme.MEDIAN} | 100 µs | NATS: 200 µs | Queen |", files["README.md"])
+        self.assertIn(f"| {readme.TAIL} | 100 µs | NATS: 200 µs | too close to call |", files["README.md"])
 
     def test_noise_does_not_make_a_token_cheaper_than_none(self):
         found = sample()
@@ -185,6 +200,14 @@ class Page(unittest.TestCase):
     def test_it_shows_calls_over_three_brokers(self):
         self.assertIn("| at random, CPU of a lone call | 3 µs | 4 µs | 0.75 × |", render.files(sample(), README)[PAGE])
 
+    def test_it_shows_jobs_over_three_brokers(self):
+        files = render.files(sample(), README)
+        self.assertIn("leases per message | 21 | 23 µs | 25 µs | 22 µs |\n| JetStream | 31 | 33 µs |  |  |", files[PAGE])
+        self.assertIn(f"| {readme.JOBS} | 21 | JetStream: 31 | JetStream |", files["README.md"])
+
+    def test_a_peer_that_answers_nothing_in_time_loses(self):
+        self.assertEqual(readme.cells(Figure([46, 45]), Figure([0, 0]), "NATS", number), ["45.5", "NATS: 0", "Queen"])
+
     def test_it_shows_workers_and_direct_writes(self):
         page = render.files(sample(), README)[PAGE]
         self.assertIn("| from a backlog: JetStream | 200 ±10% | 200 µs ±10% |", page)
@@ -195,7 +218,7 @@ class Page(unittest.TestCase):
         old = (ROOT / "README.md").read_text()
         new = render.section_files("fast-paths", sample(), (ROOT / PAGE).read_text(), old)["README.md"]
         changed = [now for then, now in zip(old.splitlines(), new.splitlines(), strict=True) if now != then]
-        self.assertEqual(changed, [f"| {label} | 100 and 100 | NATS: 200 and 200 |" for label in (readme.PYTHON, readme.RUST)])
+        self.assertEqual(changed, [f"| {label} | 100 | NATS: 200 | NATS |" for label in (readme.PYTHON, readme.RUST)])
 
     def test_a_peers_faults_are_shown(self):
         found = sample()
@@ -210,8 +233,8 @@ class Page(unittest.TestCase):
 
     def test_only_the_marked_table_of_the_readme_changes(self):
         text = render.files(sample(), README)["README.md"]
-        self.assertRegex(text, r"^before\n\n<!--.*\n(\|.*\n){8}\n\| another table \|\n$")
-        self.assertIn("| 1,000 | Kafka: 4,000, or 5,000 if it syncs", text)
+        self.assertRegex(text, r"^before\n\n<!--.*\n(\|.*\n){16}\n\| another table \|\n$")
+        self.assertIn(f"| {readme.BATCHES} | 1,000 | Kafka: 5,000 | Kafka |\n| {readme.SINGLES} | 2,000 | Kafka: 4,000 | Kafka |", text)
         self.assertEqual(render.files(sample(), text)["README.md"], text)
 
     def test_the_readme_needs_its_mark(self):

@@ -14,7 +14,7 @@ import re
 import socket
 import statistics
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
 from ... import apache_kafka
@@ -49,6 +49,16 @@ def for_each_job(read: Callable[[], Counts], seconds: float) -> Counts:
     if not jobs:
         raise Failed("no job was acked")
     return {name: (after[name] - before[name]) / jobs for name in after} | {"rate": jobs / (time.monotonic() - began_s)}
+
+
+def median_of(runs: Sequence[Counts], count: str, name: str, unit: str, note: str = "") -> Measured:
+    rounds = [run[count] for run in runs]
+    return Measured(name, statistics.median(rounds), unit, rounds=rounds, note=note)
+
+
+def peer_figures(runs: Sequence[Counts]) -> Iterator[Measured]:
+    yield median_of(runs, "rate", "rate over three", "/s")
+    yield median_of(runs, "cpu", "CPU a job over three", "µs")
 
 
 def database_us(database: Postgres) -> float:
@@ -96,13 +106,13 @@ class Jobs:
         for side, runs in zip(("at one broker", "over three"), zip(*pairs)):
             found = {name: statistics.median(run[name] for run in runs) for name in runs[0]}
             is_judged = side == "over three"
-            yield Measured(f"rate {side}", found["rate"], "/s", note=f"{1 / found['commits']:.1f} jobs a commit")
-            parts = f"PostgreSQL: {found['database']:.0f}, brokers: {found['brokers']:.0f}"
-            yield Measured(f"CPU a job {side}", found["cpu"], "µs", note=parts)
+            yield median_of(runs, "rate", f"rate {side}", "/s", note=f"{1 / found['commits']:.1f} jobs a commit")
+            yield median_of(runs, "cpu", f"CPU a job {side}", "µs")
+            yield median_of(runs, "database", f"of that, PostgreSQL's {side}", "µs")
             yield Measured(f"statements a job {side}", found["statements"], at_most=5 if is_judged else None)
             yield Measured(f"conflicts a job {side}", found["conflicts"], at_most=0.05 if is_judged else None)
             if self.has_store_threads:
-                yield Measured(f"busiest store thread {side}", found["store"], "µs")
+                yield median_of(runs, "store", f"busiest store thread {side}", "µs")
         if self.has_store_threads:
             yield Measured.ratio("busiest store thread, three over one", [three["store"] / one["store"] for one, three in pairs], at_most=0.6)
         elif not self.rate_per_s:
@@ -181,9 +191,9 @@ def jetstream(bench: Bench) -> Iterator[Measured]:
     for server in servers:
         server.wait_for_output("metadata leader")
     pids = ["--server-pid", ",".join(str(server.pid) for server in servers)]
-    report = start_load(bench, 3, "--driver jetstream --partitions 1", 0, target("nats", *(server.port for server in servers)) + pids).report()
-    yield Measured("rate over three", report["rate_per_s"], "/s")
-    yield Measured("CPU a job over three", report["server"]["cpu_us_per_message"], "µs")
+    flags = target("nats", *(server.port for server in servers)) + pids
+    reports = [start_load(bench, 3, "--driver jetstream --partitions 1", 0, flags).report() for _ in range(bench.rounds)]
+    yield from peer_figures([{"rate": report["rate_per_s"], "cpu": report["server"]["cpu_us_per_message"]} for report in reports])
 
 
 def share_consumers(bench: Bench) -> Iterator[Measured]:
@@ -209,9 +219,7 @@ def share_consumers(bench: Bench) -> Iterator[Measured]:
 
     read()
     time.sleep(min(KAFKA_WARM_UP_S, bench.patience_s))
-    found = for_each_job(read, bench.seconds)
-    yield Measured("rate over three", found["rate"], "/s")
-    yield Measured("CPU a job over three", found["cpu"], "µs")
+    yield from peer_figures([for_each_job(read, bench.seconds) for _ in range(bench.rounds)])
 
 
 MANY, ONE = "--partitions 128", "--lease-mode message"
