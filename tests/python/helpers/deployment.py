@@ -32,7 +32,7 @@ class Deployment(contextlib.ExitStack):
         """Runs statements, in which `@` stands for the schema. Returns the rows of a single one as psql prints them."""
         if self.database:
             return query(self.database, statements.replace("@", "queen."), timeout_s=None)
-        with contextlib.closing(sqlite3.connect(self.nodes[0].data_dir / "queen.db", TIMEOUT_S, isolation_level=None)) as file:
+        with contextlib.closing(sqlite3.connect(self.nodes[0].data_dir / "queen.db", timeout=TIMEOUT_S, isolation_level=None)) as file:
             rows = (file.executescript if ";" in statements else file.execute)(statements.replace("@", ""))
             return "\n".join("|".join(map(str, row)) for row in rows)
 

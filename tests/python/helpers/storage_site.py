@@ -107,7 +107,7 @@ class Store:
         return sorted(int(path.name) for path in self.directory.glob("bodies/0*"))
 
     def query(self, statement):
-        with contextlib.closing(sqlite3.connect(self.directory / "queen.db", TIMEOUT_S)) as database, database:
+        with contextlib.closing(sqlite3.connect(self.directory / "queen.db", timeout=TIMEOUT_S)) as database, database:
             return database.execute(statement).fetchall()
 
     def holders(self):

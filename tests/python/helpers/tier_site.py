@@ -152,7 +152,7 @@ class TierSite(Deployment):
             lines = query(self.database, statement.replace("@", "queen.")).splitlines()
             return [tuple(line.split("|")) for line in lines]
         url = (self.nodes[0].data_dir / "queen.db").as_uri() + "?mode=ro"
-        with contextlib.closing(sqlite3.connect(url, TIMEOUT_S, uri=True)) as connection:
+        with contextlib.closing(sqlite3.connect(url, timeout=TIMEOUT_S, uri=True)) as connection:
             return [tuple(map(str, row)) for row in connection.execute(statement.replace("@", ""))]
 
     def number(self, statement):

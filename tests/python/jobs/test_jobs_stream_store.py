@@ -41,7 +41,7 @@ def stored_values(site):
     """The values of all state as the database has them."""
     if site.database:
         return [bytes.fromhex(line) for line in site.sql("SELECT encode(value, 'hex') FROM @stream_state").split()]
-    with contextlib.closing(sqlite3.connect(site.nodes[0].data_dir / "queen.db", TIMEOUT_S)) as database:
+    with contextlib.closing(sqlite3.connect(site.nodes[0].data_dir / "queen.db", timeout=TIMEOUT_S)) as database:
         return [value for (value,) in database.execute("SELECT value FROM stream_state")]
 
 

@@ -52,7 +52,7 @@ def execute(kept, sqlite, postgres):
     if "DATABASE_URL" in kept:
         query(kept["DATABASE_URL"], postgres)
         return
-    with contextlib.closing(sqlite3.connect(f"{kept['QUEEN_DATA_DIR']}/queen.db", TIMEOUT_S)) as database:
+    with contextlib.closing(sqlite3.connect(f"{kept['QUEEN_DATA_DIR']}/queen.db", timeout=TIMEOUT_S)) as database:
         database.executescript(sqlite)
 
 
