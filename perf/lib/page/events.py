@@ -3,7 +3,7 @@
 import re
 from collections.abc import Mapping
 
-from ..cluster.call_probes import CALLS, FROM_THIRD, TO_THIRD
+from ..cluster.call_probes import CALLS, DEADLINE_S, FROM_THIRD, TO_THIRD
 from ..cluster.probes import RATE_PER_S, WIDTH
 from ..cluster.record import Result
 from ..cluster.row import Measured
@@ -87,7 +87,7 @@ def chart(results: Mapping[str, Result]) -> str:
         "Kafka records, from producer to consumer": lines("kill", KAFKA, "kafka", "Apache Kafka"),
         "Calls of clients at the other two brokers": lines("calls-kill", CALLS, "nats", "NATS"),
     }
-    note = f"The slowest message of those sent in each {STEP_S} s, under a light load. The scale is logarithmic."
+    note = f"The slowest message of those sent in each {STEP_S} s, under a light load. A failed call counts as {DEADLINE_S} s."
     return latency_chart("Latency while one of three brokers is killed (lower is better)", panels, note, "kill")
 
 
