@@ -25,6 +25,8 @@ LABELS = (
     MESSAGES_HANG := "for other messages in memory, if it hangs",
     THREE := "**Three brokers**",
     JOBS := "durable jobs per second",
+    SHARED_JOBS := "the same beside Kafka's share groups",
+    JOB_CPU := "CPU time per job, with PostgreSQL's",
     NEARBY := "CPU time per call, in batches, with a worker at each broker",
     LONE := "CPU time of a single call between any two brokers",
     ONE := "**One broker**",
@@ -73,11 +75,16 @@ def report_rows(results: Results) -> Rows:
         ours, theirs = (results.cluster("cluster", f"calls/{row}/queen", f"CPU a call, {side}") for side in ("Queen", "NATS"))
         return cells(ours, theirs, "NATS", micros)
 
-    our_jobs, their_jobs = (results.cluster("jobs", f"jobs/messages/{side}", "rate over three") for side in ("queen", "nats"))
+    def jobs(name: str, system: str, peer: str, unit: Unit) -> list[str]:
+        ours, theirs = (results.cluster("jobs", f"jobs/messages/{side}", f"{name} over three") for side in ("queen", system))
+        return cells(ours, theirs, peer, unit)
+
     our_batches, their_batches, _ = batch_rates(results)
     our_singles, their_singles = (results.kafka("producers-1", side, "records_per_s") for side in ("cached-sqlite", "kafka"))
     return {
-        JOBS: cells(our_jobs, their_jobs, "JetStream", number),
+        JOBS: jobs("rate", "nats", "JetStream", number),
+        SHARED_JOBS: jobs("rate", "kafka", "Kafka", number),
+        JOB_CPU: jobs("CPU a job", "nats", "JetStream", micros),
         NEARBY: calls("nearby"),
         LONE: calls("lone"),
         MEDIAN: contest(results, "verbs-open", metric="p50"),

@@ -233,7 +233,7 @@ class Page(unittest.TestCase):
 
     def test_only_the_marked_table_of_the_readme_changes(self):
         text = render.files(sample(), README)["README.md"]
-        self.assertRegex(text, r"^before\n\n<!--.*\n(\|.*\n){16}\n\| another table \|\n$")
+        self.assertRegex(text, r"^before\n\n<!--.*\n(\|.*\n){18}\n\| another table \|\n$")
         self.assertIn(f"| {readme.BATCHES} | 1,000 | Kafka: 5,000 | Kafka |\n| {readme.SINGLES} | 2,000 | Kafka: 4,000 | Kafka |", text)
         self.assertEqual(render.files(sample(), text)["README.md"], text)
 
