@@ -68,8 +68,8 @@ impl Rates {
     pub(crate) fn charge(&self, tenant: TenantId, limit: RateLimit, units: u64, since_ns: u64) {
         if limit.rate > 0 && units > 0 {
             let clock = self.clocks.get_or_insert_with(tenant, Default::default);
-            let charged = |seen: u64| Some(seen.max(since_ns).saturating_add(limit.cost_ns(units)));
-            let _always_set = clock.value().try_update(Ordering::Relaxed, Ordering::Relaxed, charged);
+            let charged = |seen: u64| seen.max(since_ns).saturating_add(limit.cost_ns(units));
+            clock.value().update(Ordering::Relaxed, Ordering::Relaxed, charged);
         }
     }
 
@@ -88,8 +88,8 @@ impl Rates {
     /// Takes back a push that was allowed and is not made.
     pub(crate) fn give_back(&self, tenant: TenantId, limit: RateLimit, units: u64) {
         if let Some(clock) = self.clocks.get(&tenant) {
-            let returned = |seen: u64| Some(seen.saturating_sub(limit.cost_ns(units)));
-            let _always_set = clock.value().try_update(Ordering::Relaxed, Ordering::Relaxed, returned);
+            let returned = |seen: u64| seen.saturating_sub(limit.cost_ns(units));
+            clock.value().update(Ordering::Relaxed, Ordering::Relaxed, returned);
         }
     }
 

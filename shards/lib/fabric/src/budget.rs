@@ -72,11 +72,7 @@ impl Pool {
     pub fn take(&self, wanted: u64) -> u64 {
         let total = self.total();
         let share = |taken: u64| wanted.min(total.saturating_sub(taken));
-        let before =
-            self.shared.taken.try_update(Ordering::Relaxed, Ordering::Relaxed, |taken| Some(taken + share(taken)));
-        match before {
-            Ok(taken) | Err(taken) => share(taken),
-        }
+        share(self.shared.taken.update(Ordering::Relaxed, Ordering::Relaxed, |taken| taken + share(taken)))
     }
 
     /// Takes units that are in use already, even if that exceeds the total. Then, as after a [`resize`](Self::resize),

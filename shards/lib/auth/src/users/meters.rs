@@ -47,8 +47,8 @@ impl QuotaMeters {
     pub(super) fn charge(&self, meter: u64, cost_ns: u64, now_ms: u64) -> u64 {
         let idle_ns = now_ms * NS_PER_MS;
         let after = |before_ns: u64| before_ns.max(idle_ns).saturating_add(cost_ns);
-        let paid = self.slot(meter, idle_ns).paid_until_ns.try_update(Relaxed, Relaxed, |ns| Some(after(ns)));
-        after(paid.unwrap_or_default()).saturating_sub(idle_ns + BURST_MS * NS_PER_MS).div_ceil(NS_PER_MS)
+        let paid_ns = self.slot(meter, idle_ns).paid_until_ns.update(Relaxed, Relaxed, after);
+        after(paid_ns).saturating_sub(idle_ns + BURST_MS * NS_PER_MS).div_ceil(NS_PER_MS)
     }
 
     /// Takes a charge back. A meter that has lost its slot owes nothing.
