@@ -189,6 +189,7 @@ mod tests {
     }
 
     #[test]
+    #[expect(clippy::single_range_in_vec_init, reason = "a list of one range is meant")]
     fn a_partition_that_is_added_while_it_is_read_is_read_again_in_the_next_sweep() {
         let mut unread = Unread::all();
         unread.begin_page(1);

@@ -128,6 +128,7 @@ pub async fn partitions_and_cursors_come_in_pages(rig: &Rig) {
         Loaded::Candidates(rows) => rows,
         other => panic!("{other:?}"),
     };
+    #[expect(clippy::single_range_in_vec_init, reason = "a list of one range is meant")]
     let rows = page(vec![0..=i64::MAX.cast_unsigned()], 100).await;
     assert!(rows.iter().map(|(row, _)| row).eq(&all));
     let cursors = rows.iter().filter_map(|(row, cursor)| Some((row.number, cursor.as_ref()?.partition)));

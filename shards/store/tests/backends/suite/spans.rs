@@ -143,6 +143,7 @@ pub async fn a_lease_is_found_in_spans_which_lists_omit_if_they_are_large(rig: &
         if is_omitted {
             listed.spans = Spans::from_stored(Some(&[]));
         }
+        #[expect(clippy::single_range_in_vec_init, reason = "a list of one range is meant")]
         let page = Load::Candidates { queue: partition.queue, group: "g".into(), numbers: vec![0..=100], limit: 9 };
         assert_eq!(rig.load(page).await, Loaded::Candidates(vec![(partition.clone(), Some(listed.clone()))]));
         let leases = vec![(LEASE, partition.id), (LEASE, id()), (id(), partition.id)];
