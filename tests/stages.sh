@@ -10,6 +10,13 @@ fail() {
     exit 1
 }
 
+# has_tools DIRECTORY WORD...: whether its file `installed` has these words. If not, the directory is removed.
+has_tools() {
+    [[ -f $1/installed && $(<"$1/installed") == "${*:2}" ]] && return
+    rm -rf "$1"
+    return 1
+}
+
 # stage TITLE COMMAND...: runs a command, and prints how long it took. A failure ends the script.
 stage() {
     local title=$1 began=$SECONDS

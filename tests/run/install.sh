@@ -67,16 +67,16 @@ need_debian() {
 
 # The published Python clients in an environment of their own, made again when Python or the list of packages changes.
 need_python() {
-    local stamp="$TARGET/python/installed" wanted
+    local wanted
     wanted="$(python3 --version) ${PYTHON_PACKAGES[*]}"
     local works='import aiokafka, confluent_kafka, crc32c, flit_core, httptools, kafka, msgspec, openapi_spec_validator, opentelemetry.sdk.trace, pytest, pytest_timeout, queen, rembus, xdist, yaml; queen.Queen'
-    [[ -f $stamp && $(<"$stamp") == "$wanted" ]] && "$PYTHON" -c "$works" 2>/dev/null && return
+    has_tools "$TARGET/python" "$wanted" && "$PYTHON" -c "$works" 2>/dev/null && return
     say "installing ${PYTHON_PACKAGES[*]} below target/"
     python3 -m venv --clear "$TARGET/python"
     "$PYTHON" -m pip install --quiet --no-compile --disable-pip-version-check "${PYTHON_PACKAGES[@]}" ||
         fail "pip could not install ${PYTHON_PACKAGES[*]}"
     "$PYTHON" -c "$works" || fail "the published client does not import"
-    echo "$wanted" >"$stamp"
+    echo "$wanted" >"$TARGET/python/installed"
 }
 
 # need_conda PREFIX PROGRAM PACKAGE...: installs packages of conda-forge, unless PREFIX/bin has the program.
