@@ -81,22 +81,31 @@ def test_with_a_worker_at_each_broker_calls_cross_nothing(nodes, partition):
     with contextlib.ExitStack() as running:
         workers = [running.enter_context(Worker(node, queue, partition=partition)) for node in nodes]
         callers = [Connection(node) for node in nodes]
+        numbers = itertools.count()
 
-        def call_at_each(number):
-            for at, caller in enumerate(callers):
-                eventually("idle workers", lambda: parked(nodes) == 3)
-                echo(caller, queue, [at, number])
+        def cross_nothing():
+            before = [total(nodes, name) for name in (FORWARDED, FRAMES, NEARBY)]
+            for number in itertools.islice(numbers, 2):
+                for at, caller in enumerate(callers):
+                    eventually("idle workers", lambda: parked(nodes) == 3)
+                    echo(caller, queue, [at, number])
+            return [total(nodes, name) for name in (FORWARDED, FRAMES, NEARBY)] == [*before[:2], before[2] + 6]
 
-        # Meanwhile the connections move to the shard of their queue.
-        for number in range(20):
-            call_at_each(number)
-        before = {name: total(nodes, name) for name in (FORWARDED, FRAMES, NEARBY)}
-        for number in range(20, 40):
-            call_at_each(number)
-        after = {name: total(nodes, name) - count for name, count in before.items()}
-    assert [worker.got for worker in workers] == [[[at, number] for number in range(40)] for at in range(3)]
-    # An idle link is probed now and then, and a line that is idle for a second sends its pop to the owner.
-    assert after[NEARBY] == 60 and after[FORWARDED] < 10 and after[FRAMES] < 60, after
+        # Frames also go by the clock: a quiet link is probed, and a line that is idle for a second sends its pop to the owner.
+        for _ in range(10):
+            eventually("calls without a frame", cross_nothing)
+    rounds = next(numbers)
+    assert [worker.got for worker in workers] == [[[at, number] for number in range(rounds)] for at in range(3)]
+
+
+def test_a_slow_call_nearby_is_explained_without_its_owner(nodes):
+    queue = queue_of(nodes[0])
+    with Worker(nodes[1], queue, work=lambda: time.sleep(0.2)):
+        eventually("the worker", lambda: parked(nodes) == 1)
+        nodes[0].freeze()
+        echo(Connection(nodes[1]), queue, 1)
+    [parts] = eventually("its parts", lambda: [call["partsUs"] for call in nodes[1].get("/api/v1/slow")["calls"] if call["partsUs"]])
+    assert parts["peer"] == 0 and parts["worker"] >= 200_000
 
 
 def test_a_batch_of_calls_and_its_replies_share_their_frames(nodes):

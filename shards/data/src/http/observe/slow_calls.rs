@@ -1,6 +1,7 @@
 //! Splits slow calls into the wait for a worker, the worker's time, and the way between brokers.
 //!
-//! Only the owner of a call's queue knows the wait. It is asked afterwards, and only about the calls that have made the list.
+//! Only the broker at which a call has waited knows for how long. It is asked afterwards, and only about the calls that
+//! have made the list.
 
 use std::{
     rc::Rc,
@@ -53,8 +54,7 @@ impl Edge {
             self.outlet.calls().until_slow().await;
             rt::sleep(PAUSE).await;
             let calls = self.outlet.calls().slow().take_new();
-            for (call, waited_us) in calls.iter().zip(join_all(calls.iter().map(|call| self.ask_owner_of(call))).await)
-            {
+            for (call, waited_us) in calls.iter().zip(join_all(calls.iter().map(|call| self.ask_wait_of(call))).await) {
                 // A reset leaves no trace of its messages.
                 let is_known = |&us: &u64| us > 0 || call.end != CallEnd::Failed(NoReplyReason::Dropped);
                 if let Some(waited_us) = waited_us.filter(is_known) {
@@ -64,7 +64,7 @@ impl Edge {
         }
     }
 
-    async fn ask_owner_of(self: &Rc<Self>, call: &SlowCall) -> Option<u64> {
+    async fn ask_wait_of(self: &Rc<Self>, call: &SlowCall) -> Option<u64> {
         let question = WaitQuestion {
             tenant: call.tenant.0,
             queue: call.queue.to_string(),
@@ -72,7 +72,9 @@ impl Edge {
             call: call.id,
             age_us: (call.ended.elapsed() + call.took).as_micros() as u64,
         };
-        match self.owner_of(call.tenant, &call.queue, &call.partition) {
+        // A call that a worker nearby has taken has not left this broker.
+        let has_left = !call.way.is_zero();
+        match if has_left { self.owner_of(call.tenant, &call.queue, &call.partition) } else { Owner::Local } {
             Owner::Local => question.answer(self, call.tenant).await.ok()?,
             Owner::Remote(owner) => self.ask_member(&owner.id, &question).await.ok()?,
             Owner::Pending => None,
