@@ -20,6 +20,12 @@ class Result:
     # Why the row did not get to its end.
     error: str = ""
 
+    def figure(self, name: str) -> Measured:
+        for figure in self.figures:
+            if figure.name == name:
+                return figure
+        raise Failed(f"the results lack the figure {name!r}; measure its row of perf/cluster again")
+
 
 def parse(rows: dict[str, Any]) -> dict[str, Result]:
     return {key: Result(**row | {"figures": [Measured(**figure) for figure in row["figures"]]}) for key, row in rows.items()}

@@ -54,10 +54,7 @@ def page(results: Mapping[str, Result], old: str) -> str:
 
 
 def figure_of(results: Mapping[str, Result], event: str, system: str, name: str) -> Measured:
-    for figure in results[f"events/{event}/{system}"].figures:
-        if figure.name == name:
-            return figure
-    raise Failed(f"the results lack {name}; run: perf/cluster --only events/{event}/{system}")
+    return results[f"events/{event}/{system}"].figure(name)
 
 
 def readme_rows(results: Mapping[str, Result]) -> readme.Rows:

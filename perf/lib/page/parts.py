@@ -10,7 +10,7 @@ CLUSTER = "cluster --broker {broker} --loadgen {loadgen} --allow-misses"
 
 # Two equal sides come out level in 15 of 16 runs of five rounds, but only in 3 of 4 runs of three.
 ROUNDS, SECONDS = 5, 2.0
-# The most rounds of parts that are slow, or whose sides are far apart. This keeps a run within two hours.
+# The most rounds of parts that are slow, or whose sides are far apart.
 FEW_ROUNDS = 3
 
 FAST_PATHS = "fast-paths"

@@ -37,10 +37,8 @@ class Results:
 
     def cluster(self, part: str, row: str, name: str) -> Figure:
         """A figure of perf/cluster."""
-        for figure in record.parse(self.parts[part])[row].figures:
-            if figure.name == name:
-                return Figure(figure.rounds or [figure.value])
-        raise Failed(f"the results lack {name} of {row}; measure its part again")
+        figure = record.parse(self.parts[part])[row].figure(name)
+        return Figure(figure.rounds or [figure.value])
 
     def kafka(self, row: str, server: str, metric: str) -> Figure:
         """A figure of perf/kafka."""
