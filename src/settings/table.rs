@@ -587,8 +587,8 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_JOB_OPTIONS",
         Unset::Value("false"),
         Kind::Boolean(field!(storage.has_job_options)),
-        "Whether the queue options `retryDelay`, `maxSize` and `priority` take effect. Use the same value on all \
-         brokers of a cluster.",
+        "Whether the queue options `retryDelay`, `maxSize` and `priority` take effect for all queues, also those \
+         without the option `jobOptions`. Use the same value on all brokers of a cluster.",
     ),
     integer!(
         "POP_WAIT_MAX_INTERVAL_MS",

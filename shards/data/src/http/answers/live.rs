@@ -285,7 +285,7 @@ pub(crate) const LIVE: Kind = shape(
         ),
         AllOf(super::parts::MEMBERS),
         always("queues", List(&QUEUE), "At most 100, the one with the oldest waiting message first."),
-        always("groups", List(&GROUP), "At most 100, the one furthest behind first."),
+        always("groups", List(&GROUP), "At most 100, the one with the oldest waiting message first."),
         always(
             "refusingQueues",
             List(&Object(&[TENANT, QUEUE_KIND, always("name", Text, "Its name.")])),

@@ -670,8 +670,8 @@ routes! {
     WorkerMetrics "worker_metrics" Node Read ["/api/v1/analytics/worker-metrics"],
         => report(call), role Read, audit No, quota No, rights [],
         answer Json(&status::WORKER_METRICS), 200 r#"{"timeRange":{"from":"2026-11-30T05:00:00Z","to":"2026-11-30T06:00:00Z"},"bucketMinutes":60,"pointCount":1,"summary":{"totalPushRequests":13,"totalPopRequests":14,"totalAckRequests":4,"totalPushMessages":22,"totalPopMessages":15,"totalAckMessages":8},"timeSeries":[{"timestamp":"2026-11-30T05:00:00Z","pushMessages":22}],"workers":[{"workerId":0,"totalPushRequests":13,"totalPopRequests":14,"totalAckRequests":4,"totalPushMessages":22,"totalPopMessages":15,"totalAckMessages":8}],"queues":[]}"#;
-    /// Returns the dashboard's data: latency, rates, cores, the queues and groups that are furthest behind, and
-    /// refusals.
+    /// Returns the dashboard's data: latency, rates, cores, the queues and groups with the oldest waiting messages,
+    /// and refusals.
     Live "live" Node Read ["/api/v1/live"], query LIVE, tags [NamesQueues, OfPage],
         => live(call), role Read, audit No, quota No, rights [],
         answer Json(&live::LIVE), 200 "";
