@@ -50,6 +50,8 @@ class Driver:
                     await asyncio.wait_for((message.lease_lost if message else asyncio.Event()).wait(), script["sleepMs"] / 1000)
                     why = "leaseLost"
             time.sleep(script.get("blockMs", 0) / 1000)  # noqa: ASYNC251 - that is the test
+            if "blockOn" in script:
+                Path(script["blockOn"]).read_bytes()
             if script.get("exit"):
                 os._exit(1)
             if "throws" in script:

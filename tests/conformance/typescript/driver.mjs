@@ -29,7 +29,7 @@ const kept = (id) => /** @type {Message} */ (messages.get(id));
 
 /** @param {any} payload @param {{ signal: AbortSignal }} context @param {Message} [message] */
 async function act(payload, context, message) {
-  const { sleepMs, blockMs, exit, throws, fails, passOn } = payload ?? {};
+  const { sleepMs, blockMs, blockOn, exit, throws, fails, passOn } = payload ?? {};
   let why = "done";
   try {
     if (sleepMs !== undefined) {
@@ -39,6 +39,7 @@ async function act(payload, context, message) {
       });
     }
     if (blockMs) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, blockMs);
+    if (blockOn) readFileSync(blockOn);
     if (exit) process.exit(1);
     if (throws) throw new Error(throws);
     if (fails) throw new WorkerError(fails, "as asked");

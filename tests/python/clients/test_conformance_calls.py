@@ -45,7 +45,13 @@ def test_a_refused_call_fails_no_other_of_its_batch(driven, common_broker):
 
 def test_a_call_without_a_worker_ends_at_its_deadline_or_at_once_and_leaves_its_queue(driven, common_broker):
     queue = new_name()
-    failed = driven.failure("call", queue=queue, payload=1, deadlineMs=50)
+
+    def sent_in_time():
+        """The deadline also runs while the client connects."""
+        failed = driven.failure("call", queue=queue, payload=1, deadlineMs=50)
+        return failed.code != "unreachable" and failed
+
+    failed = eventually("a call that a connection takes", sent_in_time)
     assert (failed.code, failed.reason) == ("no_reply", "timeout")
     # A broker that has just started gives workers time to come.
     eventually("a quick failure", lambda: driven.failure("call", queue=queue, payload=1, deadlineMs=200, failFast=True).reason == "no_worker")
@@ -125,18 +131,19 @@ def test_an_expired_token_is_replaced_and_open_calls_survive_that(drive, tmp_pat
         (tmp_path / "new").write_text(token(sub="ann", role="read-write", exp=int(time.time()) - LEEWAY_S + valid_s))
         (tmp_path / "new").replace(tmp_path / "token")
 
+    def issue_until(what, probe):
+        eventually(what, lambda: issue(3) or probe())
+
     with Broker(tmp_path / "data", settings={"JWT_ENABLED": "true", "JWT_SECRET": SECRET}) as broker:
-        issue(-60)
         caller, worker = (drive(broker.url, tokenFile=tmp_path / "token") for _ in range(2))
-        # The drivers are running when their short token is issued.
+        # A client only waits for its issuer once a token has worked.
         for client in caller, worker:
-            assert client.failure("pop", queue="q", batch=-1).code == "invalid"
-        issue(3)
-        first = Caller(broker.url, (tmp_path / "token").read_text())
+            issue_until("an accepted token", lambda client=client: client.all("pop", [{"queue": "empty"}]) == [[]])
         served, worked = worker.start("serve", queue="q"), worker.start("work", queue="jobs")
         slow = caller.start("call", queue="q", payload={"sleepMs": 5000})
-        worker.await_events("started")
-        eventually("the end of the token", lambda: first.call("GET", "/api/v1/resources/queues")[0] == 401)
+        issue_until("the slow call", lambda: worker.of("started"))
+        last = Caller(broker.url, (tmp_path / "token").read_text())
+        eventually("the end of the token", lambda: last.call("GET", "/api/v1/resources/queues")[0] == 401)
         # Its issuer is late.
         later = [caller.start("call", queue="q", payload=1), caller.start("push", queue="jobs", payload="job")]
         time.sleep(1.2)
@@ -178,11 +185,10 @@ def test_the_error_of_a_full_queue_names_the_group_that_holds_it(driven, common_
 
 
 def test_a_client_passes_over_a_broker_that_is_down_and_says_so(drive, common_broker):
-    down = f"http://127.0.0.1:{free_port()}"
-    for op, members in ("push", {"queue": new_name(), "payload": 1}), ("call", {"queue": "q", "payload": 1, "deadlineMs": 1000}):
+    down, queue = f"http://127.0.0.1:{free_port()}", serving(drive(common_broker.url), common_broker)
+    for op in "push", "call":
         client = drive([down, common_broker.url])
-        [result] = client.all(op, [members])
-        assert isinstance(result, str) or result.code == "no_reply"
+        assert getattr(client, op)(queue=queue, payload=1)
         assert client.await_events("broker") == [{"event": "broker", "from": down, "to": common_broker.url}]
         assert drive(down, timeoutMs=200).failure(op, queue="q", payload=1).code == "unreachable"
 

@@ -3,6 +3,7 @@
 import contextlib
 import http.server
 import json
+import os
 import queue
 import random
 import socket
@@ -93,14 +94,16 @@ def test_a_broker_without_the_route_is_asked_for_it_once(drive, driven, common_b
     assert sum(b"ephemeral/serve" in b"".join(up) for up, _ in connections) == 1
 
 
-def test_a_call_that_arrives_while_a_handler_blocks_does_not_start_after_its_deadline(drive, driven, common_broker):
-    name, worker = new_name(), drive(common_broker.url)
+def test_a_call_that_arrives_while_a_handler_blocks_does_not_start_after_its_deadline(drive, driven, common_broker, tmp_path):
+    name, worker, pipe = new_name(), drive(common_broker.url), tmp_path / "pipe"
+    os.mkfifo(pipe)
     worker.start("serve", queue=name)
     # After quick calls, the worker has credit to spare.
     assert driven.all("call", [{"queue": name, "payload": 0}] * 20) == [0] * 20
-    slow = driven.start("call", queue=name, payload={"blockMs": 1500})
+    slow = driven.start("call", queue=name, payload={"blockOn": str(pipe)})
     worker.await_events("started", 21)
     assert driven.failure("call", queue=name, payload="late", deadlineMs=200).reason == "timeout"
+    pipe.write_bytes(b"")
     assert slow.result() and driven.call(queue=name, payload="last") == "last"
     eventually("the last call", lambda: "last" in payloads(worker.of("started")))
     assert "late" not in payloads(worker.of("started"))

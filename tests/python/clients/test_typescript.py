@@ -91,6 +91,8 @@ def test_a_strict_program_gets_its_types_without_any_other_package(tmp_path):
 def test_a_process_lives_while_something_is_open_and_ends_without_a_close(node):
     node("""
         const client = new Client([URL, await mock(() => {})]);
+        // A refused call opens the connection, so that the next one's deadline need not cover that.
+        await assert.rejects(client.call("q".repeat(600), 1), { status: 400 });
         await assert.rejects(client.call("nobody", 1, { deadlineMs: 600 }), { reason: "timeout" });
         assert.deepEqual(await client.pop("empty", { waitMs: 300 }), []);
         await client.push("jobs", 1);

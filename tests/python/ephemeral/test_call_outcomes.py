@@ -180,10 +180,9 @@ def test_a_call_that_fails_fast_needs_a_worker_that_waits_has_just_popped_or_is_
     def has_no_worker(**inbox):
         return reason(calls.call(failFast=True, deadline=200, **inbox)) == "no_worker"
 
-    eventually("the owner to know its workers", has_no_worker)
+    # Whenever a broker has been quiet for 100 ms, the owner expects workers anew.
     for inbox in inboxes():
-        assert reason(calls.call(failFast=True, **inbox)) == "no_worker"
-    assert calls.depth() == 0
+        eventually("a refusal that queues nothing", lambda inbox=inbox: has_no_worker(**inbox) and calls.depth() == 0)
     first = calls.start()
     [held] = calls.pop()
     time.sleep(1.2)

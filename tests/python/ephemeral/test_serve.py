@@ -106,10 +106,11 @@ def test_the_credit_ends_with_the_timeout(calls, worker):
 
 
 def test_a_shorter_timeout_does_not_cancel_the_pop_that_waits(calls, worker):
-    worker.post("serve", pop=pop(calls.queue, 1)).post("serve", pop=pop(calls.queue, 1, timeout=1))
+    worker.post("serve", pop=pop(calls.queue, 1)).post("serve", pop=pop(calls.queue, 1, timeout=1)).post("serve")
+    assert [worker.lines(), worker.lines()] == [[{"open": 1}], [{"open": 2}]]
     time.sleep(0.05)
     push(calls.caller, calls.queue, 1)
-    assert [worker.lines(), payloads(worker.lines())] == [[{"open": 1}], [1]]
+    assert payloads(worker.lines()) == [1]
 
 
 def test_another_request_in_between_is_answered_in_its_place(calls, worker):
@@ -117,6 +118,17 @@ def test_another_request_in_between_is_answered_in_its_place(calls, worker):
     assert (worker.lines(), json.load(worker.response())) == ([{"open": 2}], {"pushed": 1})
     eventually("the message, which no pop holds", lambda: calls.depth() == 1)
     assert [message["payload"] for message in next_messages(worker.post("serve").response())] == [1]
+
+
+def test_a_worker_that_is_stuck_in_a_request_keeps_no_message_from_others(calls, worker):
+    rest = worker.request("serve", {})
+    worker.post("serve", pop=pop(calls.queue, 9)).socket.sendall(rest[:5])
+    assert worker.lines() == [{"open": 9}]
+    push(calls.caller, calls.queue, 1)
+    assert [message["payload"] for message in calls.pop()] == [1]
+    worker.socket.sendall(rest[5:])
+    push(calls.caller, calls.queue, 2)
+    assert [message["payload"] for message in next_messages(worker.response())] == [2]
 
 
 def test_acks_and_failures_get_their_lines(calls, worker):

@@ -36,7 +36,7 @@ async def test_a_batch_handler_that_raises_for_one_job_leaves_one_dead_letter(le
 
 def test_a_late_ack_counts_unless_it_is_in_a_transaction_or_another_worker_has_the_job(parallel):
     parallel.push("taken", "late", "in a transaction")
-    taken, late, in_transaction = (parallel.pop(leaseSeconds=1)[0] for _ in range(3))
+    taken, late, in_transaction = parallel.pop(batch=3, leaseSeconds=1)
     eventually("the end of the leases", lambda: parallel.unfinished() == (0, 0, 3))
     assert names(parallel.pop()) == ["taken"] and parallel.is_refused(taken)
     assert not parallel.ack(late).get("noop")
@@ -67,13 +67,24 @@ def test_retries_take_turns_with_new_jobs_although_each_claim_first_loses_agains
     assert 4 <= attempts.count(1) <= 8, attempts
 
 
+def with_due_retries(url, held, new=0):
+    """A queue with 700 due retries, and these numbers of leased and new jobs."""
+
+    def leased_before_the_retries_are_due():
+        jobs = Parallel(url, new_name()).create()
+        jobs.push_many(700 + held + new)
+        jobs.ack_all(jobs.pop(batch=700), "failed", retryAfterMs=2500)
+        return names(jobs.pop(batch=held)) == list(range(700, 700 + held)) and jobs
+
+    jobs = eventually("leases of new jobs only", leased_before_the_retries_are_due)
+    eventually("the retries", lambda: jobs.unfinished()[2] == 700)
+    return jobs
+
+
 @pytest.mark.parametrize("batch", [1, 100, 500])
 def test_due_retries_fill_a_partition_that_has_nothing_new(job_store, batch):
-    jobs, held = Parallel(job_store.start().url).create(), BOUND - min(5 * batch, 600)
-    jobs.push_many(700 + held)
-    jobs.ack_all(jobs.pop(batch=700), "failed", retryAfterMs=2500)
-    assert len(jobs.pop(batch=held)) == held
-    eventually("the retries", lambda: jobs.unfinished()[2] == 700)
+    held = BOUND - min(5 * batch, 600)
+    jobs = with_due_retries(job_store.start().url, held)
     while retries := jobs.pop(batch=batch):
         held += len(retries)
     assert held == BOUND
@@ -158,11 +169,8 @@ def test_a_job_beside_many_leases_takes_at_most_5_kb_of_wal(database, start_node
 
 @pytest.mark.usefixtures("own_server")
 def test_so_does_a_job_beside_many_leases_and_due_retries(database, start_node):
-    jobs, count = Parallel(start_node("http", DATABASE_URL=database).url).create(), 100
-    jobs.push_many(700 + 1600 + count)
-    jobs.ack_all(jobs.pop(batch=700), "failed", retryAfterMs=2500)
-    assert len(jobs.pop(batch=1600)) == 1600
-    eventually("the retries", lambda: jobs.unfinished()[2] == 700)
+    count = 100
+    jobs = with_due_retries(start_node("http", DATABASE_URL=database).url, held=1600, new=count)
     began = query(database, "SELECT pg_current_wal_insert_lsn()")
     for _ in range(count):
         jobs.ack(jobs.pop()[0])

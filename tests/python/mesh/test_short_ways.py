@@ -185,6 +185,7 @@ def test_calls_that_wait_at_the_owner_come_before_later_ones_nearby(nodes, worke
             eventually("the next call", lambda number=number: len(taken()) > number)
             assert taken() == set(range(number + 1))
             begin(worker_places[0], 100 + number)
+            eventually("the later call's place", lambda: nodes[0].row(queue)["depth"] == 15 - len(workers))
         may_end.release(100)
         assert all("reply" in line for batch in batches for line in batch.lines())
 
@@ -210,8 +211,9 @@ def test_a_flood_nearby_does_not_starve_the_calls_of_other_brokers(nodes):
 
 
 def test_a_worker_that_is_busy_with_a_call_nearby_is_a_worker_for_all(nodes):
-    with Calls([nodes[2], nodes[0], nodes[1]]) as calls:
-        eventually("no worker", lambda: reason(calls.call(deadline=50, failFast=True)) == "no_worker")
+    with Calls([nodes[2], nodes[0], nodes[1]]) as calls, Calls(calls.nodes) as unserved:
+        # After a call with a deadline, each stall of a broker would make the owner expect workers anew.
+        eventually("no worker", lambda: reason(unserved.call(timeout=50, failFast=True)) == "no_worker")
         popped = calls.begin_pop()
         eventually("the worker", lambda: parked(nodes) == 1)
         near = Connection(nodes[1]).send([call(0, calls.queue, deadline=LONG_MS)])
@@ -283,6 +285,7 @@ def test_pops_nearby_end_when_ephemeral_queues_are_switched_off(nodes):
     with Worker(nodes[0], queue):
         eventually("the worker", lambda: parked(nodes) == 1)
         echo(Connection(nodes[0]), queue, 1)
+    eventually("its end", lambda: not parked(nodes))
     waiting = [Connection(nodes[0]).post("exchange", pop={"queue": queue, "wait": True, "timeout": LONG_MS, "autoAck": True}) for _ in range(4)]
     eventually("their pops", lambda: parked(nodes) == 4)
     Caller(nodes[0].url, None).ok("POST", "/api/v1/system/ephemeral", {"enabled": False})
