@@ -272,6 +272,8 @@ fn a_deleted_queue_is_gone_at_once_and_its_rows_go_in_small_steps_also_after_a_r
             SELECT id, 0, 1, n, 0, x'', x'' FROM other;
         INSERT INTO dead_letter SELECT id, CAST(format('%016d', min(n, 2)) AS BLOB), n, 'g', n, '', 0, x'', n FROM other";
     meter.connection.execute_batch(rows).unwrap();
+    meter
+        .assert_cheap(&"an empty queue", |connection| reclaim::remove_partitions(connection, *b"0000000000000003", 10));
     let before = meter.connection.total_changes();
     admin::admin(&meter.connection, &Admin::Delete { tenant: TENANT, name: "wide".into() }, 0, 1).unwrap();
     assert!(meter.connection.total_changes() - before < 200);

@@ -96,9 +96,10 @@ pub(crate) fn is_pending(connection: &Connection) -> Result<bool> {
 pub(crate) fn remove_partitions(transaction: &Connection, queue: [u8; 16], rows: u32) -> Result<()> {
     const FIRST: &str = "(SELECT id, number FROM partition WHERE queue_id = ?1 ORDER BY number LIMIT ?2) p";
     for (table, key) in [("cursor", "partition_id, group_name"), ("dead_letter", "rowid"), ("stream_state", "rowid")] {
+        // Without `SELECT *` around a subquery with a limit, SQLite scans the table for a match on several columns.
         let sql = format!(
-            "DELETE FROM {table} WHERE ({key}) IN (
-                SELECT t.{key} FROM {FIRST} CROSS JOIN {table} t ON t.partition_id = p.id LIMIT ?2 + 1)"
+            "DELETE FROM {table} WHERE ({key}) IN (SELECT * FROM (
+                SELECT t.{key} FROM {FIRST} CROSS JOIN {table} t ON t.partition_id = p.id LIMIT ?2 + 1))"
         );
         if transaction.change(&sql, params![queue, rows])? > rows as usize {
             return Ok(());
