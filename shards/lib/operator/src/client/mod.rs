@@ -4,6 +4,7 @@
 
 mod explain;
 mod options;
+mod proxy;
 mod unix;
 
 use std::{
@@ -22,7 +23,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use ureq::{
-    Agent, Proxy,
+    Agent,
     http::{self, HeaderMap, Uri},
     tls::{Certificate, RootCerts, TlsConfig},
     unversioned::resolver::DefaultResolver,
@@ -185,7 +186,7 @@ impl Client {
             .unversioned_rustls_crypto_provider(queen_trust::provider());
         let config = Agent::config_builder()
             .tls_config(tls.build())
-            .proxy(Proxy::try_from_env().filter(|proxy| !is_local(&url) && !proxy.is_no_proxy(&url)))
+            .proxy(proxy::for_url(&url))
             .max_redirects(0)
             .http_status_as_error(false)
             .timeout_connect(Some(timeout))
