@@ -273,9 +273,10 @@ def test_a_worker_that_is_stuck_in_a_request_holds_up_no_other(tmp_path):
         assert called.lines() == [{"id": 0, "reply": 0}]
         stuck.socket.sendall(b"POST ")
         assert json.loads(response.read()) == {"open": 8}
+        eventually("the pause of its pop", lambda: not parked(nodes))
         with Worker(nodes[1], queue) as worker:
             for number in range(5):
-                eventually("the other worker", lambda: parked(nodes) == 2)
+                eventually("the other worker", lambda: parked(nodes) == 1)
                 echo(Connection(nodes[1]), queue, number)
         assert worker.got == list(range(5))
 

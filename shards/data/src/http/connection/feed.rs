@@ -45,7 +45,7 @@ impl Connection {
 
     /// The next `serve` is not there yet, so the end of the last response cannot wait for it.
     pub(super) fn await_next_serve(&mut self, cx: &mut Context<'_>) -> Result<(), Abort> {
-        self.client.feed.update(Feed::step_aside);
+        self.client.feed.update(|feed| feed.step_aside(cx));
         self.send_held_back(cx)
     }
 
@@ -57,7 +57,7 @@ impl Connection {
     fn poll_flush_beside(&mut self, cx: &mut Context<'_>, feed: &mut Feed) -> Poll<Result<(), Abort>> {
         let (is_deferred, flushed) = (self.unsent.is_deferred, self.poll_flush(cx));
         if flushed.is_pending() && !is_deferred {
-            feed.step_aside();
+            feed.step_aside(cx);
         }
         flushed
     }

@@ -7,10 +7,7 @@ use queen_listener::{net::budget::Charge, slow::Cause};
 use queen_runtime as rt;
 
 use super::{Abort, Connection, timeout::Activity};
-use crate::http::{
-    call::{Buffers, ResponseBuffer, out},
-    exchange::Feed,
-};
+use crate::http::call::{Buffers, ResponseBuffer, out};
 
 impl Connection {
     /// Sends the responses in the shard's buffer, and buffers what the socket does not accept.
@@ -73,7 +70,7 @@ impl Connection {
             return Poll::Pending;
         }
         if self.poll_unsent(cx)?.is_pending() {
-            self.client.feed.update(Feed::step_aside);
+            self.client.feed.update(|feed| feed.step_aside(cx));
             return self.check_timeout(cx, Activity::Write);
         }
         Poll::Ready(Ok(()))

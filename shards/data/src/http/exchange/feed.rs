@@ -4,9 +4,11 @@
 use std::{
     mem,
     task::{Context, Poll, ready},
+    time::{Duration, Instant},
 };
 
 use queen_ephemeral::{Millis, Pop};
+use queen_runtime::Deadline;
 use queen_wire::body::ITEMS_MAX;
 
 use super::{Exchange, ExchangeResult};
@@ -16,6 +18,10 @@ use crate::shard::{
     protocol::PopAsk,
 };
 
+/// How long a pop goes on while its client is in the middle of a request, or does not read. Most requests arrive within this time, and
+/// in a cluster a pause lets newer messages overtake those on their way.
+const STALL_MAX: Duration = Duration::from_millis(10);
+
 #[derive(Default)]
 pub(crate) struct Feed {
     /// As the latest request with a pop has asked for it.
@@ -24,6 +30,8 @@ pub(crate) struct Feed {
     /// How many more messages the client takes.
     credit: u32,
     popping: Option<Operation>,
+    /// When the pop pauses, while the connection waits for its client.
+    stall: Option<Deadline>,
     /// Whether the pop has been tried since that request.
     is_tried: bool,
     /// The acks and pushes of the current request, and whether the pop has to wait for them.
@@ -92,10 +100,14 @@ impl Feed {
         self.popping = Some(Operation::Ended(Some(Outcome::Refused(error))));
     }
 
-    /// Says that the next poll has to wait for the client.
-    pub(crate) fn step_aside(&mut self) {
+    /// Says that the next poll has to wait for the client. If that lasts, the pop pauses, and its messages go to other workers.
+    pub(crate) fn step_aside(&mut self, cx: &mut Context<'_>) {
         if let Some(Operation::Remote(pending)) = &mut self.popping {
             pending.step_aside();
+        }
+        let start = || Deadline::until(Instant::now() + STALL_MAX);
+        if self.pop.is_some() && self.is_popping() && self.stall.get_or_insert_with(start).poll(cx).is_ready() {
+            self.pause();
         }
     }
 
@@ -138,6 +150,7 @@ impl Feed {
         now_ms: impl Fn() -> Millis,
         start: impl Fn(Pop<'_>) -> Result<Operation, ApiError>,
     ) -> Poll<Option<FeedItem>> {
+        self.stall = None;
         if let Some(Poll::Ready(result)) = self.writes.as_mut().map(|writes| writes.poll(cx)) {
             self.writes = None;
             if result.has_news() {
