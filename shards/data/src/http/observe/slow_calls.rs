@@ -72,9 +72,13 @@ impl Edge {
             call: call.id,
             age_us: (call.ended.elapsed() + call.took).as_micros() as u64,
         };
-        // A call that a worker nearby has taken has not left this broker.
-        let has_left = !call.way.is_zero();
-        match if has_left { self.owner_of(call.tenant, &call.queue, &call.partition) } else { Owner::Local } {
+        // It was not sent to another broker, so it has waited here, unless its partition has moved.
+        if call.way.is_zero()
+            && let Ok(Some(waited_us)) = question.clone().answer(self, call.tenant).await
+        {
+            return Some(waited_us);
+        }
+        match self.owner_of(call.tenant, &call.queue, &call.partition) {
             Owner::Local => question.answer(self, call.tenant).await.ok()?,
             Owner::Remote(owner) => self.ask_member(&owner.id, &question).await.ok()?,
             Owner::Pending => None,

@@ -47,7 +47,7 @@ impl SlowRow {
 }
 
 /// Asks the owner of a partition for how many microseconds a call has waited there.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct WaitQuestion {
     pub(crate) tenant: [u8; 16],
     pub(crate) queue: String,
