@@ -120,7 +120,12 @@ impl Worker {
                 return Poll::Ready(Ok(outcome));
             }
             let fetched = match &mut self.stage {
-                Stage::InLine(_) | Stage::FetchesThere(_) if !self.line.watch.stands_for_pops() => None,
+                Stage::InLine(_) if !self.line.watch.stands_for_pops() => None,
+                // Only a quiet owner is worth giving up a fetch, whose messages the next pop may overtake.
+                Stage::FetchesThere(_) if self.line.watch.is_diverted() => {
+                    self.enter(Stage::Ended);
+                    None
+                }
                 Stage::Passes(asked, calls) => {
                     let passed = payload_of!(Answer::Popped, ready!(Pin::new(asked).poll(cx)).answer).messages;
                     if let Some(popped) = calls.take().and_then(|calls| calls.into_outcome(passed)) {
