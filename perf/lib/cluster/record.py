@@ -35,8 +35,8 @@ def load(file: pathlib.Path) -> dict[str, Result]:
     """The results by the keys of their rows."""
     try:
         return parse(json.loads(file.read_text())) if file.exists() else {}
-    except (ValueError, KeyError, TypeError, AttributeError) as error:
-        raise Failed(f"{file} is damaged ({error}); remove it") from error
+    except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
+        raise Failed(f"{file} is damaged, or holds no results of perf/cluster ({error})") from error
 
 
 def keep(file: pathlib.Path, key: str, result: Result) -> None:
