@@ -304,6 +304,22 @@ def test_calls_nearby_go_on_while_the_owner_hangs(nodes):
             echo(caller, queue, number)
 
 
+def test_a_worker_whose_fetch_meets_a_hung_owner_goes_on_with_calls_nearby(nodes):
+    queue, may_end = queue_of(nodes[0]), threading.Event()
+    with Worker(nodes[1], queue, work=may_end.wait) as worker:
+        eventually("the worker", lambda: parked(nodes) == 1)
+        first = Connection(nodes[1]).send([call(0, queue, deadline=LONG_MS)])
+        eventually("its first call", lambda: worker.got)
+        frames = metric(nodes[1].url, FRAMES)
+        Caller(nodes[0].url, None).ok("POST", f"{API}/push", {"queue": queue, "messages": [{"payload": 1}]})
+        eventually("the news of the message", lambda: metric(nodes[1].url, FRAMES) > frames)
+        nodes[0].freeze()
+        may_end.set()
+        assert first.lines() == [{"id": 0, "reply": 0}]
+        eventually("a reply", lambda: Connection(nodes[1]).ask("request", queue=queue, payload=2, deadline=300) == {"reply": 2})
+        assert not any("silent for" in line for line in nodes[1].log), "it has waited for the end of the link"
+
+
 def test_among_the_shards_of_a_sharded_queue_a_call_stays_where_it_has_a_worker(tmp_path):
     with Broker(tmp_path, settings=TWO_SHARDS) as node, contextlib.ExitStack() as running:
         Caller(node.url, None).ok("POST", f"{API}/configure", {"queue": "q", "options": {"sharded": True}})

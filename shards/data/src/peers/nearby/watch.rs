@@ -82,10 +82,6 @@ impl Watch {
         self.state.get() == State::On
     }
 
-    pub(super) fn is_diverted(&self) -> bool {
-        self.state.get() == State::Diverted
-    }
-
     /// Starts it unless it runs. Returns whether the line may take calls.
     pub(super) fn ensure(line: &Rc<Line>, peers: &Rc<Peers>) -> bool {
         if line.watch.is_off() {

@@ -121,11 +121,6 @@ impl Worker {
             }
             let fetched = match &mut self.stage {
                 Stage::InLine(_) if !self.line.watch.stands_for_pops() => None,
-                // Only a quiet owner is worth giving up a fetch, whose messages the next pop may overtake.
-                Stage::FetchesThere(_) if self.line.watch.is_diverted() => {
-                    self.enter(Stage::Ended);
-                    None
-                }
                 Stage::Passes(asked, calls) => {
                     let passed = payload_of!(Answer::Popped, ready!(Pin::new(asked).poll(cx)).answer).messages;
                     if let Some(popped) = calls.take().and_then(|calls| calls.into_outcome(passed)) {
@@ -134,12 +129,18 @@ impl Worker {
                     None
                 }
                 Stage::FetchesHere(asked) => Some(ready!(Pin::new(asked).poll(cx)).into()),
-                Stage::FetchesThere(sent) => Some(match ready!(sent.poll(cx)) {
-                    Ok(peer::Answer::Popped { messages, has_claim }) => {
+                Stage::FetchesThere(sent) => Some(match sent.poll(cx) {
+                    // The next pop may overtake the messages of this one, so it is only given up if the owner is quiet.
+                    Poll::Pending if self.peers.stand_in(self.pop.key.tenant, &self.pop.key.queue).is_some() => {
+                        self.enter(Stage::Ended);
+                        Outcome::nothing()
+                    }
+                    Poll::Pending => return Poll::Pending,
+                    Poll::Ready(Ok(peer::Answer::Popped { messages, has_claim })) => {
                         let claimed = has_claim.then(|| DeliveryClaim::Elsewhere(Box::new(sent.claim())));
                         Outcome::popped(messages, claimed, &self.peers)
                     }
-                    _ => Outcome::Refused(ApiError::owner_moved()),
+                    Poll::Ready(_) => Outcome::Refused(ApiError::owner_moved()),
                 }),
                 Stage::InLine(_) | Stage::AtOwner(_) => match ready!(self.poll_turn(cx)) {
                     Some(outcome) => return Poll::Ready(Ok(outcome)),
