@@ -356,7 +356,7 @@ impl Asked {
             // An autoAck may be taken back, and a run with a hole accepts any id.
             Ok(true) if key.0 == HASTY || scene.has_runs => {}
             // An id that is in neither the spans nor the index passes for that of a removed message.
-            Ok(true) if scene.model.jobs[&key].state == State::New => {}
+            Ok(true) if scene.model.is_outside_spans(key) => {}
             Ok(_) if may_be_stopped || matches!(status, AckStatus::Failed | AckStatus::Retry) => {}
             Ok(_) => scene.confirmed(key, self.step),
         }

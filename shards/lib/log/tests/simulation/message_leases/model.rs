@@ -137,6 +137,18 @@ impl Model {
             && is_stored(cluster, index, offset)
     }
 
+    /// Whether a job is unfinished and not in its cursor's row: it is new, or on the shelf.
+    pub fn is_outside_spans(&self, key @ (group, index, offset): JobKey) -> bool {
+        let is_shelved = |row: &CursorRow| {
+            row.spans.shelf().is_some() && Span::find(&Vec::from_iter(row.spans.iter()), offset).is_none()
+        };
+        match self.jobs[&key].state {
+            State::New => true,
+            State::Unfinished(_) => is_shelved(&self.rows[&(group, index)]),
+            State::Done => false,
+        }
+    }
+
     /// Whether a lease has certainly held a job from this step until now.
     pub fn holds(&self, cluster: &Cluster, key: JobKey, id: LeaseId, since: u64) -> bool {
         let job = &self.jobs[&key];
