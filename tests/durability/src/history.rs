@@ -152,6 +152,14 @@ pub struct Ack {
     pub items: Vec<AckItem>,
 }
 
+impl Ack {
+    /// Leaves it open whether it was applied.
+    pub fn forget_response(&mut self) {
+        self.answered_ns = None;
+        self.items.iter_mut().for_each(|item| item.outcome = None);
+    }
+}
+
 /// The part of an ack for one message.
 #[derive(Clone, Debug)]
 pub struct AckItem {
@@ -168,6 +176,8 @@ pub struct AckItem {
 pub enum AckOutcome {
     /// The ack was applied.
     Accepted,
+    /// It has succeeded and changed nothing, as when it was applied before.
+    Repeated,
     /// The message has used up its retries and is now a dead letter. It is not redelivered.
     DeadLetter,
     /// The ack was not applied, usually because the lease has expired. Contains the broker's error.

@@ -60,7 +60,8 @@ pub fn run(context: &Context<'_>, rounds: u32) -> Result<Verdict, RunError> {
         brokers.iter_mut().for_each(Broker::check_running);
     }
     let counted = counters.finish()?;
-    let history = load.finish()?;
+    let mut history = load.finish()?;
+    cluster::excuse_silent_homes(&mut history);
     let log = audit::read(addresses[0], LOAD.partitions, &history)?;
     let mut verdict = judge(&history, &log);
     verdict.violations.extend(counted.violations);

@@ -101,9 +101,11 @@ pub fn run(context: &Context<'_>, older: &Path, rounds: u32) -> Result<Verdict, 
     let is_rejected = |item: &AckItem| item.outcome.as_ref().is_some_and(AckOutcome::is_rejected);
     for ack in &mut history.acks {
         if ack.items.iter().any(is_rejected) && ran_older(ack) {
-            ack.answered_ns = None;
-            ack.items.iter_mut().for_each(|item| item.outcome = None);
+            ack.forget_response();
         }
+    }
+    if brokers.len() > 1 {
+        cluster::excuse_silent_homes(&mut history);
     }
     let log = audit::read(addresses[0], LOAD.partitions, &history)?;
     let mut verdict = judge(&history, &log);

@@ -187,6 +187,7 @@ impl Client {
         }
         let outcome = |result: &Value| match (result["success"] == true, result["dlq"] == true) {
             (true, true) => AckOutcome::DeadLetter,
+            (true, false) if result["noop"] == true => AckOutcome::Repeated,
             (true, false) => AckOutcome::Accepted,
             (false, _) => AckOutcome::Rejected(text(result, "error")),
         };

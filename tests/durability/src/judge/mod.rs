@@ -30,7 +30,7 @@ use crate::history::{
 };
 
 /// The broker may consider a lease expired this much earlier than the client, because of clocks and rounding.
-const LEASE_MARGIN_NS: u64 = 50_000_000;
+pub const LEASE_MARGIN_NS: u64 = 50_000_000;
 
 /// The kind of a violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -81,8 +81,8 @@ pub struct Verdict {
     pub run: String,
 }
 
-/// The largest number of violations that are printed.
-const PRINTED: usize = 20;
+/// How many violations of each kind are printed.
+const PRINTED: usize = 8;
 
 impl Verdict {
     /// Whether there were no violations.
@@ -95,13 +95,11 @@ impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let figures: Vec<_> = self.figures.iter().map(|(name, count)| format!("{count} {name}")).collect();
         writeln!(f, "{}: {}", self.run, figures.join(", "))?;
-        let mut kinds: BTreeMap<ViolationKind, usize> = BTreeMap::new();
-        self.violations.iter().for_each(|violation| *kinds.entry(violation.kind).or_default() += 1);
-        for (kind, count) in kinds {
-            writeln!(f, "{kind:?}: {count}")?;
-        }
-        for violation in self.violations.iter().take(PRINTED) {
-            writeln!(f, "  {:?}: {}", violation.kind, violation.text)?;
+        let mut kinds: BTreeMap<ViolationKind, Vec<&str>> = BTreeMap::new();
+        self.violations.iter().for_each(|violation| kinds.entry(violation.kind).or_default().push(&violation.text));
+        for (kind, texts) in kinds {
+            writeln!(f, "{kind:?}: {}", texts.len())?;
+            texts.iter().take(PRINTED).try_for_each(|text| writeln!(f, "  {text}"))?;
         }
         writeln!(f, "{}", if self.holds() { "no violations" } else { "GUARANTEES WERE VIOLATED" })
     }
