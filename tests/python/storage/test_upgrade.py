@@ -26,7 +26,7 @@ from kafka_wire import TOPIC, ok
 from limited_memory import at_once
 from lock_clients import Api
 from message_leases import BOUND, Parallel
-from shared_partitions import compete_with_pushes, start_mesh
+from shared_partitions import compete_with_pushes, push_for_offset, start_mesh
 from storage_site import Store, values
 from store_features import catch_up
 from stream_queries import Query, upsert
@@ -365,6 +365,9 @@ def test_a_release_writes_the_same_partition(older, start_node, database):
     nodes = start_mesh(start_node, database, [older, None, None])
     # A push to 0.3 can lose every race until the others have finished, which has to be before it times out.
     assert all(compete_with_pushes(nodes, 1500))
+    # The older broker may have lost all those races, and then no append has had to move behind one of its own.
+    offsets = [push_for_offset(Jobs(node.url), f"turn-{turn}")[0] for turn, node in enumerate(nodes * 3)]
+    assert offsets == list(range(offsets[0], offsets[0] + 9))
     assert any(node.metric("queen_store_moved_appends_total") for node in nodes[1:])
 
 
@@ -549,5 +552,7 @@ def test_the_rust_client_passes_its_tests_with_the_broker_of_the_other_version(o
     """Beside each broker is `client-tests`, the program of its tests/client."""
     own, other = [older, os.environ["QUEEN_BIN"]][:: 1 if is_upgrade else -1]
     command = [Path(own).with_name("client-tests"), "thin::", "message_leases::our_client"]
-    ended = subprocess.run(command, env=os.environ | {"QUEEN_BIN": other}, stdout=subprocess.PIPE, text=True, check=False)
+    # It counts the requests of a route that 0.4 does not have.
+    skipped = ["--skip", "uneven_handlers_take_one_connection"]
+    ended = subprocess.run(command + skipped, env=os.environ | {"QUEEN_BIN": other}, stdout=subprocess.PIPE, text=True, check=False)
     assert ended.returncode == 0 and all(f"test {name}" in ended.stdout for name in command[1:]), ended.stdout
