@@ -14,7 +14,7 @@ use serde_json::Value;
 use crate::{
     RunError,
     broker::Broker,
-    history::{AckOutcome, AckStatus, History, PushStatus},
+    history::{AckOutcome, AckStatus, History},
     http::Connection,
     judge::LEASE_MARGIN_NS,
 };
@@ -71,13 +71,19 @@ pub fn wait_for_members(brokers: &[SocketAddr]) -> Result<(), RunError> {
     Ok(())
 }
 
+/// Whether this broker has repeated a request that it had forwarded to a home, or has stopped and cannot tell.
+pub fn may_have_repeated(broker: SocketAddr) -> bool {
+    let Ok(page) = Connection::new([broker]).request("GET", "/metrics/prometheus", None) else { return true };
+    let is_above_zero = |line: &str| line.strip_prefix("queen_durable_repeated_total ").is_some_and(|it| it != "0");
+    page.status != 200 || String::from_utf8_lossy(&page.body).lines().any(is_above_zero)
+}
+
 /// A busy machine can pause a broker for so long that the others repeat what they have forwarded to it, or end the leases that it has
-/// not confirmed. A push then gets the response of a retry, and so does an ack, which no longer tells of a dead letter.
+/// not confirmed. An ack then gets the response of a retry, which no longer tells of a dead letter.
 pub fn excuse_silent_homes(history: &mut History) {
-    history.pushes.iter_mut().for_each(|pushed| pushed.is_retry |= pushed.status == PushStatus::Duplicate);
     let mut refused = HashSet::new();
     for ack in &mut history.acks {
-        if ack.items.iter().any(|item| item.outcome.as_ref().is_some_and(AckOutcome::is_rejected)) {
+        if ack.has_rejected_item() {
             refused.insert(ack.lease_id.clone());
         }
         if ack.items.iter().any(|item| item.status == AckStatus::Failed && item.outcome == Some(AckOutcome::Repeated)) {

@@ -26,6 +26,10 @@ enum Fault {
     Lose,
     /// Stores a message twice.
     Duplicate,
+    /// Stores a new message, and calls it a duplicate. Its metrics count this many repeated requests.
+    CallDuplicate {
+        repeats: u64,
+    },
     /// Stores a message after its successor.
     Reorder,
     /// Stores a message with an additional letter.
@@ -144,7 +148,9 @@ impl State {
                 }
             }
         }
-        json!({"status": "queued", "message_id": message_id})
+        let is_miscalled = is_faulty && matches!(fault, Fault::CallDuplicate { .. });
+        self.injected += u64::from(is_miscalled);
+        json!({"status": if is_miscalled { "duplicate" } else { "queued" }, "message_id": message_id})
     }
 
     fn pop(&mut self, queue: &str, query: &HashMap<&str, &str>, fault: Fault) -> Value {
@@ -271,6 +277,9 @@ fn start(fault: Fault) -> (SocketAddr, Arc<Mutex<State>>) {
     let state = Arc::new(Mutex::new(State::default()));
     let served = Arc::clone(&state);
     let address = serve(move |request| {
+        if let (Fault::CallDuplicate { repeats }, "/metrics/prometheus") = (fault, &*request.target) {
+            return Some((200, format!("queen_durable_repeated_total {repeats}\n")));
+        }
         let body = serde_json::from_str(&request.body).unwrap_or_default();
         let answer = served.lock().unwrap().answer(&request.target, &body, fault);
         if request.target == "/api/v1/push" || answer.get("messages").is_some_and(|messages| *messages == json!([])) {
@@ -325,6 +334,12 @@ fn lost_messages_are_detected() {
 #[test]
 fn duplicated_messages_are_detected() {
     assert!(violations(Fault::Duplicate).contains(&ViolationKind::Duplicated));
+}
+
+#[test]
+fn a_first_push_may_be_a_duplicate_only_at_a_broker_that_has_repeated_a_request() {
+    assert_eq!(violations(Fault::CallDuplicate { repeats: 0 }), [ViolationKind::Duplicated]);
+    assert_eq!(violations(Fault::CallDuplicate { repeats: 1 }), []);
 }
 
 #[test]

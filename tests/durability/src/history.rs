@@ -68,7 +68,7 @@ pub struct PushRecord {
     pub message_id: Option<String>,
     /// The offset, if the response has one.
     pub offset: Option<u64>,
-    /// Whether an earlier push of the message may have succeeded.
+    /// Whether an earlier push of the message may have succeeded, by the client or by its broker.
     pub is_retry: bool,
 }
 
@@ -153,6 +153,11 @@ pub struct Ack {
 }
 
 impl Ack {
+    /// Whether the broker has refused one of its items.
+    pub fn has_rejected_item(&self) -> bool {
+        self.items.iter().any(|item| item.outcome.as_ref().is_some_and(AckOutcome::is_rejected))
+    }
+
     /// Leaves it open whether it was applied.
     pub fn forget_response(&mut self) {
         self.answered_ns = None;

@@ -7,7 +7,8 @@ use queen_testing::Random;
 use serde_json::json;
 
 use crate::{
-    history::{Message, MessageNumber, PushRecord},
+    cluster,
+    history::{Message, MessageNumber, PushRecord, PushStatus},
     load::Shared,
     wire::{Client, Item},
 };
@@ -75,8 +76,12 @@ fn push_until_answered(shared: &Shared, client: &mut Client, messages: &[Outgoin
                 payload: message.payload.clone(),
             })
             .collect();
+        let broker = client.broker();
         match client.push(&items) {
             Ok(answers) => {
+                // A broker repeats a push whose home is silent, and may then find the first attempt.
+                let has_duplicate = answers.iter().any(|answer| answer.status == PushStatus::Duplicate);
+                is_retry = is_retry || has_duplicate && cluster::may_have_repeated(broker);
                 let mut history = shared.history();
                 history.pushes.extend(messages.iter().zip(answers).map(|(message, answer)| PushRecord {
                     message: message.number,

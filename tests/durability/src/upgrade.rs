@@ -17,7 +17,7 @@ use crate::{
     ephemeral::Ephemeral,
     faults::{Context, SINGLE_BROKER, require_enough_messages},
     features::{LastUpgrade, check_no_way_back, check_refusal, has_features, request},
-    history::{Ack, AckItem, AckOutcome},
+    history::Ack,
     judge::{Verdict, Violation, ViolationKind, judge},
     load::{Load, LoadConfig},
 };
@@ -98,9 +98,8 @@ pub fn run(context: &Context<'_>, older: &Path, rounds: u32) -> Result<Verdict, 
     let ran_older = |ack: &Ack| {
         older_runs.iter().any(|(broker, run)| *broker == ack.broker && run.contains(&ack.answered_ns.unwrap_or(0)))
     };
-    let is_rejected = |item: &AckItem| item.outcome.as_ref().is_some_and(AckOutcome::is_rejected);
     for ack in &mut history.acks {
-        if ack.items.iter().any(is_rejected) && ran_older(ack) {
+        if ack.has_rejected_item() && ran_older(ack) {
             ack.forget_response();
         }
     }
