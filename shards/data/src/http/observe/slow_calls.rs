@@ -72,17 +72,15 @@ impl Edge {
             call: call.id,
             age_us: (call.ended.elapsed() + call.took).as_micros() as u64,
         };
-        // It was not sent to another broker, so it has waited here, unless its partition has moved.
-        if call.way.is_zero()
+        let owner = self.owner_of(call.tenant, &call.queue, &call.partition);
+        // A call that was not sent to another broker has waited here, unless its partition has moved.
+        if (matches!(owner, Owner::Local) || call.way.is_zero())
             && let Ok(Some(waited_us)) = question.clone().answer(self, call.tenant).await
         {
             return Some(waited_us);
         }
-        match self.owner_of(call.tenant, &call.queue, &call.partition) {
-            Owner::Local => question.answer(self, call.tenant).await.ok()?,
-            Owner::Remote(owner) => self.ask_member(&owner.id, &question).await.ok()?,
-            Owner::Pending => None,
-        }
+        let Owner::Remote(owner) = owner else { return None };
+        self.ask_member(&owner.id, &question).await.ok()?
     }
 
     pub(super) fn waited_here(&self, question: &WaitQuestion) -> Option<u64> {
