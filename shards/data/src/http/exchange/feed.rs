@@ -106,6 +106,7 @@ impl Feed {
             pending.step_aside();
         }
         let start = || Deadline::until(Instant::now() + STALL_MAX);
+        // Without a pop, `popping` holds a refusal that the client has yet to get.
         if self.pop.is_some() && self.is_popping() && self.stall.get_or_insert_with(start).poll(cx).is_ready() {
             self.pause();
         }

@@ -140,7 +140,7 @@ impl Model {
     /// Whether a job is unfinished and not in its cursor's row: it is new, or on the shelf.
     pub fn is_outside_spans(&self, key @ (group, index, offset): JobKey) -> bool {
         let is_shelved = |row: &CursorRow| {
-            row.spans.shelf().is_some() && Span::find(&Vec::from_iter(row.spans.iter()), offset).is_none()
+            row.spans.shelf().is_some() && !row.spans.iter().any(|span| (span.from..span.to).contains(&offset))
         };
         match self.jobs[&key].state {
             State::New => true,
