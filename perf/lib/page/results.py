@@ -3,6 +3,7 @@
 import dataclasses
 import json
 import pathlib
+import zlib
 from collections.abc import Collection, Iterable
 from typing import Any
 
@@ -55,8 +56,14 @@ def path(directory: pathlib.Path, part: str) -> pathlib.Path:
     return directory / f"{part}.json"
 
 
+def checksum(result: object) -> int:
+    """Shows that a result is what its script wrote, so that the pages can rely on its shape."""
+    return zlib.crc32(json.dumps(result).encode())
+
+
 def keep(directory: pathlib.Path, part: str, setup: Setup, result: object) -> None:
-    path(directory, part).write_text(json.dumps({"setup": dataclasses.asdict(setup), "result": result}, indent=1))
+    kept = {"setup": dataclasses.asdict(setup), "checksum": checksum(result), "result": result}
+    path(directory, part).write_text(json.dumps(kept, indent=1))
 
 
 def discard(directory: pathlib.Path, part: str) -> None:
@@ -66,6 +73,8 @@ def discard(directory: pathlib.Path, part: str) -> None:
 def read(directory: pathlib.Path, part: str) -> tuple[Setup, Any]:
     try:
         kept = json.loads(path(directory, part).read_text())
+        if kept["checksum"] != checksum(kept["result"]):
+            raise ValueError("it has changed since it was measured")
         return Setup(**kept["setup"]), kept["result"]
     except (ValueError, KeyError, TypeError) as error:
         raise Failed(f"{path(directory, part)} is damaged ({error}); measure it with --only {part}") from error

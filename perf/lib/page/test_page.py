@@ -284,9 +284,11 @@ class Runs(unittest.TestCase):
             results.load(self.directory)
 
     def test_a_damaged_result_is_named(self):
-        results.path(self.directory, "edge").write_text("{")
-        with self.assertRaisesRegex(Failed, "edge.json is damaged"):
-            results.load(self.directory)
+        file = results.path(self.directory, "edge")
+        for text in ("{", "[]", *(file.read_text().replace('"old"', result) for result in ("{}", "null", '"edited"'))):
+            file.write_text(text)
+            with self.assertRaisesRegex(Failed, "edge.json is damaged .* --only edge$"):
+                results.load(self.directory)
 
     def test_a_broker_with_uncommitted_changes_is_refused(self):
         printed = subprocess.CompletedProcess([], 0, "queen 0.3.0 (0123456789ab-dirty)")
