@@ -55,14 +55,16 @@ def pack_programs(broker: Path, busybox: Path) -> bytes:
         def run(*command: str | Path) -> str:
             return subprocess.check_output(command, cwd=root, text=True)
 
-        run("mkdir", "bin", "data", "dev", "proc", "sys", "tmp")
+        run("mkdir", "bin", "data", "dev", "lib", "proc", "sys", "tmp")
         run("dpkg", "--extract", busybox, unpacked)
         shutil.copy(next(Path(unpacked).rglob("bin/busybox")), Path(root, "bin"))
         shutil.copy(HERE / "init.sh", Path(root, "init"))
         run("strip", "-o", "bin/queen", broker.resolve(strict=True))
         run("cc", "-O2", "-Wall", "-Wextra", "-Werror", "-o", "bin/client", HERE / "client.c")
-        libraries = set(re.findall(r"\s(/\S+)", run("ldd", "bin/queen", "bin/client")))
-        run("cp", "--parents", "--dereference", *libraries, ".")
+        needed = run("ldd", "bin/queen", "bin/client")
+        # The guest has no ld.so.cache, so it would not find a library in a directory such as /usr/local/lib64.
+        run("cp", "--dereference", *set(re.findall(r"=> (/\S+)", needed)), "lib")
+        run("cp", "--parents", "--dereference", *set(re.findall(r"\t(/\S+)", needed)), ".")
         return archive(Path(root))
 
 
