@@ -87,10 +87,9 @@ def test_a_fast_writer_neither_outruns_its_size_limit_nor_grows_the_store(
     node = start_node(**store)
     wire = node.connect()
     create(wire, configs={"retention.bytes": str(limit_bytes)}, name=TOPIC)
-    if store and seconds < 300:
-        # Vacuum has to run as often within the test as it does by default within five minutes.
-        query(store["DATABASE_URL"], f"ALTER SYSTEM SET autovacuum_naptime = {max(1, seconds // 5)}")
-        query(store["DATABASE_URL"], "SELECT pg_reload_conf()")
+    if store and time_factor == 1:
+        # Space comes back by whole tables of 1 GiB, so the store first peaks after a minute.
+        seconds = max(seconds, 130)
 
     def store_bytes():
         if store:
@@ -114,7 +113,7 @@ def test_a_fast_writer_neither_outruns_its_size_limit_nor_grows_the_store(
     record_property("largest store in the first three fifths and after", f"{before / MIB:.0f}, {after / MIB:.0f} MiB")
     record_property("store in MiB", [size // MIB for size in sizes[::5]])
     assert limit_bytes <= distance_bytes < 2 * limit_bytes * time_factor
-    # A step or a vacuum that comes a little later than any before it raises the peak by what is written meanwhile.
+    # A step that comes a little later than any before it raises the peak by what is written meanwhile.
     assert after - before < limit_bytes * time_factor
 
     def kept_bytes():
