@@ -19,6 +19,7 @@ storage     8 4  both databases in every mode, power failures, full and stalled 
 api        10 3  the largest inputs and answers under a memory limit, generated requests, rights, commands, dashboards and loadgen
 kafka      10 4  14 published clients at the listener and the facade, Apache Kafka as oracle, and storms of faults
 timed       0 1  the tests that state upper bounds on time, with those bounds enforced; needs a quiet machine
+capacity    0 1  perf/capacity, beside Apache Kafka and JetStream; needs a quiet machine, and runs whole, in 8 minutes
 kernels     0 1  Linux 6.1 and 6.12 in qemu, and valgrind; runs whole, in 20 minutes
 package     0 1  ./release, and its packages in a clean Debian, under systemd and runc; needs root, and runs whole, in half an hour"
 
@@ -72,7 +73,7 @@ run_full() {
         weights=$((weights - weight_of[$part])) part_began_s=$SECONDS
         [[ ! -f $commands/$part ]] || check "$part" run_part "$part" "$time_s" "${workers_of[$part]}"
         # These run whole, and not on the time of the others.
-        if [[ $part == @(kernels|package) ]]; then end_s=$((end_s + SECONDS - part_began_s - time_s)); fi
+        if [[ $part == @(capacity|kernels|package) ]]; then end_s=$((end_s + SECONDS - part_began_s - time_s)); fi
     done
     say "built in $((built_s - began_s)) s, tested in $((SECONDS - built_s)) s, with QUEEN_TEST_SEED=$QUEEN_TEST_SEED"
     verdict
@@ -115,6 +116,7 @@ run_part() {
     done
     export QUEEN_TEST_COMMANDS="$commands/$1"
     case $1 in
+    capacity) perf/capacity --broker "$TARGET/release/queen" --loadgen "$TARGET/release/loadgen" --p99 250ms --duration 3s ;;
     kernels)
         QUEEN_BIN="$TARGET/release/queen" python_tests -rfEs -m full "${files[@]}"
         "$PYTHON" -m tests.kernels --broker "$TARGET/release/queen" --keep "$TARGET/kernels"
@@ -343,15 +345,22 @@ prepare_timed() {
     need_kafka_clients
     need_rembus_broker
     need_seaweedfs
-    cargo build --workspace --locked --release --bins --test broker
-    add capacity capacity "perf/capacity --broker ${TARGET@Q}/release/queen --loadgen ${TARGET@Q}/release/loadgen --p99 250ms --duration 3s"
     add_rust "" QUEEN_TEST_TIMED=1 is_timed
+}
+
+build_release() {
+    cargo build --workspace --locked --release --bins --test broker
+}
+
+prepare_capacity() {
+    need_go
+    build_release
 }
 
 # Emulation is slow enough with the fastest build.
 prepare_kernels() {
     need_packages binutils cpio e2fsprogs qemu-system-x86 valgrind xfsprogs
-    cargo build --workspace --locked --release --bins --test broker
+    build_release
 }
 
 prepare_package() {
