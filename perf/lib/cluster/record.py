@@ -20,6 +20,14 @@ class Result:
     # Why the row did not get to its end.
     error: str = ""
 
+    def check_types(self) -> None:
+        texts = [self.version, self.machine, *(text for figure in self.figures for text in (figure.name, figure.unit, figure.note))]
+        numbers = [number for figure in self.figures for number in (figure.value, *figure.rounds)]
+        numbers += [number for figure in self.figures for at_s, latency_s in figure.timeline_s for number in (at_s, latency_s)]
+        for values, kinds in (texts, (str,)), (numbers, (int, float)):
+            if wrong := [value for value in values if not isinstance(value, kinds)]:
+                raise TypeError(f"{wrong[0]!r} is no {kinds[-1].__name__}")
+
     def figure(self, name: str) -> Measured:
         for figure in self.figures:
             if figure.name == name:
@@ -34,7 +42,10 @@ def parse(rows: dict[str, Any]) -> dict[str, Result]:
 def load(file: pathlib.Path) -> dict[str, Result]:
     """The results by the keys of their rows."""
     try:
-        return parse(json.loads(file.read_text())) if file.exists() else {}
+        results = parse(json.loads(file.read_text())) if file.exists() else {}
+        for result in results.values():
+            result.check_types()
+        return results
     except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
         raise Failed(f"{file} is damaged, or holds no results of perf/cluster ({error})") from error
 

@@ -52,6 +52,15 @@ class Figures(unittest.TestCase):
                 record.keep(file, key, result(Measured("", value)))
             self.assertEqual({key: kept.figures[0].value for key, kept in record.load(file).items()}, {"a": 3, "b": 2})
 
+    def test_a_value_of_the_wrong_type_is_named(self):
+        wrong = {"None is no float": Measured("", None), "'1' is no float": Measured("", 1, timeline_s=[(0, "1")]), "5 is no str": Measured(5, 1)}
+        for message, figure in wrong.items():
+            with tempfile.TemporaryDirectory() as directory:
+                file = pathlib.Path(directory, record.FILE_NAME)
+                record.keep(file, "a", result(figure))
+                with self.assertRaisesRegex(Failed, f"cluster.json is damaged.*{message}"):
+                    record.load(file)
+
 
 class Table(unittest.TestCase):
     def test_each_figure_stands_under_its_system_and_faults_are_named(self):

@@ -56,14 +56,14 @@ def path(directory: pathlib.Path, part: str) -> pathlib.Path:
     return directory / f"{part}.json"
 
 
-def checksum(result: object) -> int:
+def checksum(setup: object, result: object) -> int:
     """Shows that a result is what its script wrote, so that the pages can rely on its shape."""
-    return zlib.crc32(json.dumps(result).encode())
+    return zlib.crc32(json.dumps([setup, result]).encode())
 
 
 def keep(directory: pathlib.Path, part: str, setup: Setup, result: object) -> None:
-    kept = {"setup": dataclasses.asdict(setup), "checksum": checksum(result), "result": result}
-    path(directory, part).write_text(json.dumps(kept, indent=1))
+    kept = {"setup": dataclasses.asdict(setup), "result": result}
+    path(directory, part).write_text(json.dumps(kept | {"checksum": checksum(**kept)}, indent=1))
 
 
 def discard(directory: pathlib.Path, part: str) -> None:
@@ -73,11 +73,11 @@ def discard(directory: pathlib.Path, part: str) -> None:
 def read(directory: pathlib.Path, part: str) -> tuple[Setup, Any]:
     try:
         kept = json.loads(path(directory, part).read_text())
-        if kept["checksum"] != checksum(kept["result"]):
-            raise ValueError("it has changed since it was measured")
+        if checksum(kept["setup"], kept["result"]) != kept.get("checksum"):
+            raise ValueError("its checksum is wrong or missing")
         return Setup(**kept["setup"]), kept["result"]
     except (ValueError, KeyError, TypeError) as error:
-        raise Failed(f"{path(directory, part)} is damaged ({error}); measure it with --only {part}") from error
+        raise Failed(f"{path(directory, part)} is damaged ({error}); remove it, and measure its part again") from error
 
 
 def check_setup(directory: pathlib.Path, parts: Iterable[str], setup: Setup) -> None:

@@ -285,9 +285,10 @@ class Runs(unittest.TestCase):
 
     def test_a_damaged_result_is_named(self):
         file = results.path(self.directory, "edge")
-        for text in ("{", "[]", *(file.read_text().replace('"old"', result) for result in ("{}", "null", '"edited"'))):
+        edits = ('"old"', "{}"), ('"old"', "null"), ("1.5", "null"), ("checksum", "other")
+        for text in ("{", "[]", *(file.read_text().replace(*edit) for edit in edits)):
             file.write_text(text)
-            with self.assertRaisesRegex(Failed, "edge.json is damaged .* --only edge$"):
+            with self.assertRaisesRegex(Failed, "edge.json is damaged .* remove it"):
                 results.load(self.directory)
 
     def test_a_broker_with_uncommitted_changes_is_refused(self):
