@@ -353,7 +353,7 @@ build_release() {
 }
 
 prepare_capacity() {
-    need_go
+    need_kafka_clients
     build_release
 }
 
