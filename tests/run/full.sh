@@ -20,8 +20,8 @@ api        10 3  the largest inputs and answers under a memory limit, generated 
 kafka      10 4  14 published clients at the listener and the facade, Apache Kafka as oracle, and storms of faults
 timed       0 1  the tests that state upper bounds on time, with those bounds enforced; needs a quiet machine
 capacity    0 1  perf/capacity, beside Apache Kafka and JetStream; needs a quiet machine, and runs whole, in 8 minutes
-kernels     0 1  Linux 6.1 and 6.12 in qemu, and valgrind; runs whole, in 20 minutes
-package     0 1  ./release, and its packages in a clean Debian, under systemd and runc; needs root, and runs whole, in half an hour"
+kernels     0 1  Linux 6.1 and 6.12 in qemu, and valgrind; runs whole, in 10 minutes
+package     0 1  ./release, and its packages in a clean Debian, under systemd and runc; needs root, and runs whole, in 45 minutes"
 
 readonly PART_ALONE_MINUTES=10
 
