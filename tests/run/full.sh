@@ -21,7 +21,7 @@ kafka      10 4  14 published clients at the listener and the facade, Apache Kaf
 timed       0 1  the tests that state upper bounds on time, with those bounds enforced; needs a quiet machine
 capacity    0 1  perf/capacity, beside Apache Kafka and JetStream; needs a quiet machine, and runs whole, in 8 minutes
 kernels     0 1  Linux 6.1 and 6.12 in qemu, and valgrind; runs whole, in 10 minutes
-package     0 1  ./release, and its packages in a clean Debian, under systemd and runc; needs root, and runs whole, in 45 minutes"
+package     0 1  ./release, and its packages in a clean Debian, under systemd and runc; needs root, and runs whole, within an hour"
 
 readonly PART_ALONE_MINUTES=10
 
