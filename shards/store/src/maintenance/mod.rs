@@ -65,7 +65,10 @@ impl Maintenance {
             let cx = scheduler.context();
             loop {
                 let pause = cx.run(step).await.unwrap_or(Some(START_PAUSE));
-                cx.wait(pause, wakeup, SPACE_PAUSE_MIN).await;
+                // A wake-up is kept until the round is over, because that may already be past the new work.
+                if pause != Some(Duration::ZERO) {
+                    cx.wait(pause, wakeup, SPACE_PAUSE_MIN).await;
+                }
             }
         };
         let compaction = async |cx: Context| {

@@ -89,6 +89,7 @@ pub struct Process {
     /// The encrypted queues that it has written to.
     pub used_queues: BTreeSet<QueueId>,
     pub host: Rc<VirtualHost>,
+    pub outcomes: Arc<Outcomes>,
     jobs: LocalBoxFuture<'static, ()>,
     writers: Vec<LocalBoxFuture<'static, ()>>,
     is_woken: Arc<Flag>,
@@ -111,10 +112,11 @@ impl Process {
             orphan_after: ORPHAN_AFTER,
         };
         let reader = Arc::new(Reader::new(Some(&config)));
+        let outcomes = Arc::new(Outcomes::new(Health::Connected));
         let maintenance = Maintenance {
             keys: keys.clone(),
             is_shared: true,
-            outcomes: Arc::new(Outcomes::new(Health::Connected)),
+            outcomes: Arc::clone(&outcomes),
             tier: Some((config, Arc::clone(&reader))),
         };
         // Far from the real time, so that a job which mixes the two goes wrong.
@@ -126,6 +128,7 @@ impl Process {
             used_queues: BTreeSet::new(),
             jobs: Box::pin(maintenance.run(host.clone())),
             host,
+            outcomes,
             writers: Vec::new(),
             is_woken: Arc::new(Flag(true.into())),
             calls,

@@ -88,6 +88,20 @@ fn queues_whose_bodies_are_in_a_stalled_bucket_hold_up_no_other_queue() {
 }
 
 #[test]
+fn a_wake_up_during_a_round_of_removals_starts_another() {
+    let mut world = World::new(1);
+    world.database.space_pause = Duration::ZERO;
+    world.start(0);
+    world.run_for(Duration::from_secs(1));
+    world.running(0).unwrap().outcomes.wakeups.obsolete.notify_one();
+    world.run_for(Duration::from_secs(1));
+
+    (world.database.space_pause, world.database.coverage) = (MINUTE, Coverage::default());
+    world.run_for(MINUTE / 2);
+    assert_eq!(world.database.coverage.count(Seen::ObsoleteStep), 2, "the last step of that round, and the next round");
+}
+
+#[test]
 fn all_jobs_together_keep_the_database_busy_for_half_of_the_time() {
     let mut world = with_backlog();
     world.start(0);
