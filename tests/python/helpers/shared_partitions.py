@@ -11,9 +11,11 @@ from mesh_nodes import IDS, PATIENT, is_connected, metric
 from perf.lib.harness.broker import mesh_settings
 
 
-def start_mesh(start_node, url, programs=(None, None, None), **settings):
-    members = zip(mesh_settings(IDS), programs)
-    nodes = [start_node(program=program, DATABASE_URL=url, **mesh, **PATIENT, **settings) for mesh, program in members]
+def start_mesh(start_node, url, programs=(None, None, None), has_homes=True, **settings):
+    # Brokers that disagree on this limit are no homes for each other.
+    limits = [{} if has_homes else {"QUEEN_HTTP_MAX_ANSWER_BYTES": (16 << 20) + at} for at in range(len(IDS))]
+    members = zip(mesh_settings(IDS), limits, programs)
+    nodes = [start_node(program=program, DATABASE_URL=url, **mesh, **limit, **PATIENT, **settings) for mesh, limit, program in members]
     eventually("a mesh", lambda: all(map(is_connected, nodes)))
     return nodes
 

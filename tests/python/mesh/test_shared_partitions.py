@@ -5,6 +5,7 @@ import random
 import pytest
 from conftest import eventually
 from holding_proxy import HoldingProxy
+from homes import CONFLICTS, FORWARDED
 from job_site import Jobs, ack_of, names
 from kafka_batches import batch
 from kafka_wire import TOPIC, ok
@@ -14,7 +15,7 @@ from shared_partitions import compete_with_pushes, push_for_offset, start_mesh, 
 from perf.lib.harness.postgres import query
 from perf.lib.harness.relay import DatabaseProxy
 
-CONFLICTS, MOVED = "queen_store_conflicts_total", "queen_store_moved_appends_total"
+MOVED = "queen_store_moved_appends_total"
 
 
 def alternate(nodes, queue="jobs"):
@@ -25,11 +26,12 @@ def alternate(nodes, queue="jobs"):
     return brokers
 
 
-def test_three_brokers_share_the_pushes_to_a_partition(start_node, database):
+def test_three_brokers_without_a_home_share_the_pushes_to_a_partition(start_node, database):
     # The database is so far away that it sets the pace, even on a busy machine.
     with DatabaseProxy(database, delay_s=0.02) as proxy:
-        nodes = start_mesh(start_node, proxy.url)
+        nodes = start_mesh(start_node, proxy.url, has_homes=False)
         shares = compete_with_pushes(nodes, 900)
+        assert not any(node.metric(FORWARDED) for node in nodes)
         assert min(shares) >= sum(shares) / 5, shares
         assert sum(node.metric(CONFLICTS) for node in nodes) < sum(node.metric(MOVED) for node in nodes) / 4
 
