@@ -8,6 +8,8 @@ import dataclasses
 import functools
 import json
 import pathlib
+import socket
+import ssl
 import subprocess
 
 from . import apache_kafka
@@ -139,6 +141,19 @@ class SecuredServers:
             }
             servers.append(self.start("NATS", [program, "-c", self.file(f"nats-{at}.conf", json.dumps(config, indent=1))]))
         health = ["curl", "-sf", "--fail-early", *(f"http://{HOST}:{port}/healthz" for port in monitors)]
-        for server in servers:
+        for server, port in zip(servers, clients, strict=True):
             server.wait_until(lambda: subprocess.run(health, capture_output=True, check=False).returncode == 0)
+            server.wait_until(functools.partial(self._serves_jetstream, port))
         return Cluster(servers, {"nats": self.targets("nats+tls", clients) + self.login})
+
+    def _serves_jetstream(self, port: int) -> bool:
+        """Only the cluster's leader answers the API. A request that does not reach it is dropped without an error."""
+        login = json.dumps({"user": USER, "pass": PASSWORD, "verbose": False})
+        with contextlib.suppress(OSError), socket.create_connection((HOST, port), timeout=2) as plain:
+            # The server's greeting comes before TLS.
+            with plain.makefile("rb") as greeting:
+                greeting.readline()
+            with ssl.create_default_context(cafile=self.ca).wrap_socket(plain, server_hostname=HOST) as secure, secure.makefile("rb") as lines:
+                secure.sendall(f"CONNECT {login}\r\nSUB reply 1\r\nPUB $JS.API.INFO reply 0\r\n\r\n".encode())
+                return any(b'"error":' not in line for line in lines if b"account_info_response" in line)
+        return False
