@@ -78,6 +78,7 @@ def test_streams_purges_its_repartition_topic_in_apache_kafka(apache_kafka, tmp_
     assert left < written / 10
 
 
+# It writes gigabytes, and the shared server keeps its files in memory.
 @pytest.mark.usefixtures("own_server")
 @pytest.mark.parametrize("seconds", [ByShare(1, 30)])
 def test_a_fast_writer_neither_outruns_its_size_limit_nor_grows_the_store(
