@@ -76,6 +76,7 @@ def test_an_overloaded_queue_refuses_calls_as_too_late(start, broker):
     assert report["errors_by_kind"]["too_late"] > 0 and report["received"] + report["errors"] == 200
 
 
+@pytest.mark.full
 def test_at_nats_the_caller_ends_its_calls_and_their_late_replies_are_no_faults(start, running):
     nats = running.enter_context(start_nats(nats_server(), None))
     process = start("--pairs 1 --depth 100 --work 50ms --deadline 200ms --allow errors", f"nats://127.0.0.1:{nats.port}", duration="1s")
