@@ -26,14 +26,17 @@ def alternate(nodes, queue="jobs"):
     return brokers
 
 
-def test_three_brokers_without_a_home_share_the_pushes_to_a_partition(start_node, database):
+@pytest.mark.parametrize("has_homes", [True, False])
+def test_three_brokers_share_the_pushes_to_a_partition(start_node, database, has_homes):
     # The database is so far away that it sets the pace, even on a busy machine.
     with DatabaseProxy(database, delay_s=0.02) as proxy:
-        nodes = start_mesh(start_node, proxy.url, has_homes=False)
+        nodes = start_mesh(start_node, proxy.url, has_homes=has_homes)
         shares = compete_with_pushes(nodes, 900)
-        assert not any(node.metric(FORWARDED) for node in nodes)
         assert min(shares) >= sum(shares) / 5, shares
-        assert sum(node.metric(CONFLICTS) for node in nodes) < sum(node.metric(MOVED) for node in nodes) / 4
+        conflicts, moved, forwarded = (sum(node.metric(name) for node in nodes) for name in (CONFLICTS, MOVED, FORWARDED))
+        assert bool(forwarded) == has_homes
+        # Appends that would collide are forwarded or moved, and seldom tried again.
+        assert conflicts < (moved + forwarded) / 4
 
 
 def test_an_append_does_not_pass_its_own_id(start_node, database):
