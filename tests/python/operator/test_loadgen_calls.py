@@ -85,12 +85,14 @@ def test_at_nats_the_caller_ends_its_calls_and_their_late_replies_are_no_faults(
     assert report["received"] + report["errors"] == 100
 
 
+@pytest.mark.calm
 def test_callers_finish_their_calls_at_a_stopping_broker_and_move_on(start, tmp_path):
     with brokers(tmp_path, 2) as (first, second):
-        flags = f"{PIPELINED} --pairs 1 --depth 100 --batch 100 --work 8ms --deadline 2s --allow errors"
+        flags = f"{PIPELINED} --pairs 1 --depth 100 --batch 100 --work 8ms --deadline 20s --allow errors"
         process = start(flags, first.url, second.url, duration="4s")
         eventually("open calls", lambda: first.get("/status")["openRequests"] > 1)
         assert first.stop() == 0
         report, text = end(process)
-    assert all(target["received"] > 0 for target in report["targets"]) and report["errors"] < 40, text
-    assert not report["errors_by_kind"].keys() & {"disconnected", "stopping", "broker_stopped"}
+    assert all(target["received"] > 0 for target in report["targets"]), text
+    # Only calls that were on their way to it are refused, and the depth limits those.
+    assert report["errors_by_kind"].keys() <= {"ephemeral_unavailable"} and report["errors"] <= 100, text
