@@ -64,8 +64,16 @@ basic_jobs() {
 }
 
 rest_jobs() {
-    local jobs_max=$((jobs_max + 1))
-    # Some of these give up after a few seconds, so their neighbours have the lowest priority.
+    local jobs_max=$((jobs_max + 1)) file files=() calm_files=()
+    for file in tests/python/test_*.py tests/python/*/test_*.py; do
+        is_wanted "$file" || continue
+        files+=("$file")
+        if grep -q 'mark\.calm' "$file"; then calm_files+=("$file"); fi
+    done
+
+    # Stalls would fail the first two jobs, so their neighbours have the lowest priority.
+    jobs_max=$((jobs_max + 1))
+    if ((${#calm_files[@]} > 0)); then job "tests/python, calm" python_tests -vv -rfEs -m "calm and not full" "${calm_files[@]}"; fi
     wanted_job tests/live_client "the published Rust client's own tests, on SQLite" tests/live_client "$QUEEN_BIN" --store sqlite
     wanted_job shards/lib/fabric/ "loom: the ring and the sleep handshake in every order" check_with_loom
     rust_jobs crates nice -n 19
@@ -74,14 +82,11 @@ rest_jobs() {
     ((${#wanted_subjects[@]} > 0)) || job "collecting tests/python" nice -n 19 "$PYTHON" -m pytest -qq -p no:cacheprovider --collect-only tests/python
     if has_tier lints; then job "lints of scripts" nice -n 19 .ci/lint python shell javascript golang; fi
     wait_for_jobs
+    jobs_max=$((jobs_max - 1))
 
     # It holds Cargo's lock, which nothing needs from here on.
     if has_tier lints; then job "lints of Rust" nice -n 3 .ci/lint rust documentation; fi
-    local file files=()
-    for file in tests/python/test_*.py tests/python/*/test_*.py; do
-        if is_wanted "$file"; then files+=("$file"); fi
-    done
-    if ((${#files[@]} > 0)); then job "tests/python" python_tests -vv -rfEs -n 5 -m "not full" "${files[@]}"; fi
+    if ((${#files[@]} > 0)); then job "tests/python" python_tests -vv -rfEs -n 5 -m "not (calm or full)" "${files[@]}"; fi
     rust_jobs rest
     wanted_job tests/durability/ "durable queues on PostgreSQL, killed under load" durability kill --store postgres --rounds 10
     wanted_job tests/durability/ "durable queues with connections that are cut" durability terminate --cuts 50

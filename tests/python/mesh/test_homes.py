@@ -44,6 +44,7 @@ def require_calm(nodes):
 
 
 def repeated_until_calm(test):
+    @pytest.mark.calm
     @wraps(test)
     def repeat(**fixtures):
         for _ in range(5):

@@ -75,6 +75,7 @@ def echo(connection, queue, payload, key=None):
     assert connection.ask("request", key, queue=queue, payload=payload, deadline=LONG_MS) == {"reply": payload}
 
 
+@pytest.mark.calm
 @pytest.mark.parametrize("partition", [None, "Default"])
 def test_with_a_worker_at_each_broker_calls_cross_nothing(nodes, partition):
     queue = queue_of(nodes[0])
