@@ -3,6 +3,7 @@
 import os
 import time
 
+import pytest
 from balancers import FILES, Balancer
 from conformance import LONG_MS, payloads
 from conftest import Broker, eventually
@@ -86,6 +87,7 @@ def test_without_being_asked_a_client_leaves_signals_alone(driven, common_broker
     assert driven.process.wait(LONG_MS / 1000) != 0
 
 
+@pytest.mark.calm
 def test_workers_whose_handlers_block_share_the_calls(drive, broker):
     caller, workers, queue = drive(broker.url), [drive(broker.url) for _ in range(2)], new_name()
     for worker in workers:
@@ -101,6 +103,7 @@ def test_workers_whose_handlers_block_share_the_calls(drive, broker):
     assert min(len(worker.of("started")) for worker in workers) >= 5 or max(map(most_at_once, workers)) >= 5
 
 
+@pytest.mark.calm
 def test_quick_handlers_get_whole_batches(drive, broker):
     client, queue = drive(broker.url), new_name()
     calls = client.start_all("call", [{"queue": queue, "payload": number} for number in range(2000)])

@@ -132,6 +132,7 @@ class Load:
         eventually(f"the worker of {self.name}", lambda: done() == set(self.pushed))
 
 
+@pytest.mark.calm
 @pytest.mark.early
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("proxy", [None, *(pytest.param(kind, marks=pytest.mark.full) for kind in FILES)])

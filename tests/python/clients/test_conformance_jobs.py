@@ -126,6 +126,7 @@ def test_a_job_that_keeps_failing_becomes_a_dead_letter_that_can_be_redriven(dri
     assert eventually("the second letter", lambda: driven.redrive(queue=queue)) == 1
 
 
+@pytest.mark.calm
 def test_work_renews_a_lease_and_at_sigterm_finishes_its_job(driven, drive, common_broker, queue):
     worker = drive(common_broker.url, stopsAtSignal=True)
     driven.push(queue=queue, payload={"sleepMs": 3000})
