@@ -63,16 +63,12 @@ basic_jobs() {
     rust_jobs basic
 }
 
-rest_jobs() {
-    local jobs_max=$((jobs_max + 1)) file files=() calm_files=()
-    for file in tests/python/test_*.py tests/python/*/test_*.py; do
-        is_wanted "$file" || continue
-        files+=("$file")
+# calm_jobs PYTHON_FILE...: runs the tests that a stall would fail, and waits. Their neighbours have the lowest priority.
+calm_jobs() {
+    local jobs_max=$((jobs_max + 1)) file calm_files=()
+    for file; do
         if grep -q 'mark\.calm' "$file"; then calm_files+=("$file"); fi
     done
-
-    # Stalls would fail the first two jobs, so their neighbours have the lowest priority.
-    jobs_max=$((jobs_max + 1))
     if ((${#calm_files[@]} > 0)); then job "tests/python, calm" python_tests -vv -rfEs -m "calm and not full" "${calm_files[@]}"; fi
     wanted_job tests/live_client "the published Rust client's own tests, on SQLite" tests/live_client "$QUEEN_BIN" --store sqlite
     wanted_job shards/lib/fabric/ "loom: the ring and the sleep handshake in every order" check_with_loom
@@ -82,7 +78,14 @@ rest_jobs() {
     ((${#wanted_subjects[@]} > 0)) || job "collecting tests/python" nice -n 19 "$PYTHON" -m pytest -qq -p no:cacheprovider --collect-only tests/python
     if has_tier lints; then job "lints of scripts" nice -n 19 .ci/lint python shell javascript golang; fi
     wait_for_jobs
-    jobs_max=$((jobs_max - 1))
+}
+
+rest_jobs() {
+    local jobs_max=$((jobs_max + 1)) file files=()
+    for file in tests/python/test_*.py tests/python/*/test_*.py; do
+        if is_wanted "$file"; then files+=("$file"); fi
+    done
+    calm_jobs "${files[@]}"
 
     # It holds Cargo's lock, which nothing needs from here on.
     if has_tier lints; then job "lints of Rust" nice -n 3 .ci/lint rust documentation; fi
