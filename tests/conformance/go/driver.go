@@ -147,6 +147,8 @@ func result(ctx context.Context, c *command) (any, error) {
 		return &raw, client.Call(ctx, c.Queue, c.Payload, &raw, &queen.CallOptions{Partition: c.Partition, FailFast: c.FailFast, Headers: c.Headers})
 	case "serve":
 		return nil, client.Serve(ctx, c.Queue, onCall, &queen.ServeOptions{Partition: c.Partition, Concurrency: c.Concurrency})
+	case "echo":
+		return nil, client.Serve(ctx, c.Queue, func(_ context.Context, r *queen.Request) (any, error) { return r.Payload, nil }, nil)
 	case "work":
 		o := &queen.WorkOptions{Group: c.Group, Concurrency: c.Concurrency, Lease: c.LeaseMs.duration(), TimeLimit: c.TimeLimitMs.duration()}
 		return nil, client.Work(ctx, c.Queue, onJob, o)

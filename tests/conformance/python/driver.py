@@ -71,6 +71,9 @@ class Driver:
         await self.act(payload, None)
         return payload
 
+    async def echo(self, payload: Any) -> Any:
+        return payload
+
     async def on_job(self, message: Message) -> None:
         emit(event="started", payload=message.payload, headers=message.headers, attempts=message.attempts)
         await self.act(message.payload, message)
@@ -78,6 +81,8 @@ class Driver:
     async def result(self, op: str, given: dict[str, Any]) -> Any:
         if op in ("serve", "work"):
             given["handler"] = self.on_call if op == "serve" else self.on_job
+        elif op == "echo":
+            op, given["handler"] = "serve", self.echo
         elif op in ("ack", "nack"):
             given["message"] = self.messages[given["message"]]
         elif op == "transaction":

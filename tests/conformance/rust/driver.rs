@@ -209,6 +209,10 @@ impl Driver {
                 let serve = with!(Serve::new(queue), partition: partition, concurrency: concurrency);
                 ok(client.serve_calls(serve, |request| self.on_call(request)).await)
             }
+            "echo" => {
+                let echo = |request: Request<Value>| async { Ok::<_, WorkerError>(request.payload) };
+                ok(client.serve_calls(Serve::new(queue), echo).await)
+            }
             "work" => {
                 let work = with!(Work::new(queue), group: group, concurrency: concurrency, lease: lease);
                 ok(client

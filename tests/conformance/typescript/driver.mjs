@@ -58,6 +58,7 @@ const OPERATIONS = {
       emit({ event: "started", payload, headers: call.headers });
       return act(payload, call);
     }, more),
+  echo: ({ queue }) => client.serve(queue, (payload) => payload),
   work: ({ queue, ...more }) =>
     client.work(queue, (message, job) => {
       emit({ event: "started", payload: message.payload, headers: message.headers, attempts: message.attempts });

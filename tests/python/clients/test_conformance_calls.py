@@ -103,12 +103,11 @@ def test_workers_whose_handlers_block_share_the_calls(drive, broker):
     assert min(len(worker.of("started")) for worker in workers) >= 5 or max(map(most_at_once, workers)) >= 5
 
 
-@pytest.mark.calm
 def test_quick_handlers_get_whole_batches(drive, broker):
     client, queue = drive(broker.url), new_name()
     calls = client.start_all("call", [{"queue": queue, "payload": number} for number in range(2000)])
     eventually("all calls", lambda: (broker.row(queue) or {}).get("depth") == 2000)
-    client.start("serve", queue=queue)
+    client.start("echo", queue=queue)
     assert [call.result() for call in calls] == list(range(2000))
     page = Caller(broker.url, None).ok("GET", "/metrics/prometheus").splitlines()
     requests = [float(line.split()[-1]) for line in page if "_count{" in line and ('"exchange' in line or '"serve"' in line)]
