@@ -233,6 +233,9 @@ def pytest_sessionstart():
 
 
 def pytest_collection_modifyitems(config, items):
+    for path in {item.path for item in items if item.get_closest_marker("calm")}:
+        if "mark.calm" not in path.read_text():
+            raise pytest.UsageError(f"{path} has to say mark.calm itself, or ./test would not find its calm tests")
     if "timed" not in re.findall(r"\w+", config.option.markexpr):
         config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("timed")])
         items[:] = [item for item in items if not item.get_closest_marker("timed")]

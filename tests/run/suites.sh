@@ -63,8 +63,9 @@ basic_jobs() {
     rust_jobs basic
 }
 
-# calm_jobs PYTHON_FILE...: runs the tests that a stall would fail, and waits. Their neighbours have the lowest priority.
+# calm_jobs PYTHON_FILE...: runs the tests that a stall would fail, and waits. All other jobs here have the lowest priority.
 calm_jobs() {
+    # Both the calm tests and live_client mostly wait, so one more keeps the cores busy.
     local jobs_max=$((jobs_max + 1)) file calm_files=()
     for file; do
         if grep -q 'mark\.calm' "$file"; then calm_files+=("$file"); fi
